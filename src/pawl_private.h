@@ -32,6 +32,12 @@ int64_t pawl_assured_ms(const pawl_lock *lock);
  * only a lease holds the lock. Do not close the descriptors. Thread-safe. */
 int pawl_holding_fds(pawl_lock *lock, int *ret_fds, int max);
 
+/* --- URLs --- */
+
+/* Returns the backend of a URL or scheme, such as "redis" for rediss://HOST, or "" if it is
+ * unknown. The result is static. */
+const char *pawl_url_backend(const char *url);
+
 /* --- pawl who --- */
 
 /* Sets ret_held[SLOT] to 1 for each of the slots 0 to `n_slots` of the semaphore `name` that is

@@ -1,7 +1,7 @@
 #include "cli/common/open.h"
 #include "base/list.h"
 #include "base/password_pipe.h"
-#include "base/url_alias.h"
+#include "base/url.h"
 #include "cli/common/lock_name.h"
 #include <pwd.h>
 #include <stdlib.h>
@@ -9,22 +9,7 @@
 #include <unistd.h>
 
 const char *backend_of_url(const char *url) {
-    static const char *const backends[] = {"file", "mem",        "redis",      "redlock",
-                                           "etcd", "kubernetes", "postgresql", "mysql"};
-    const char *alias = url_scheme_alias(url);
-    char scheme[32];
-
-    if (strncmp(url, "postgres:", strlen("postgres:")) == 0) return "postgresql";
-    snprintf(scheme, sizeof scheme, "%s", alias ? alias : url);
-    scheme[strcspn(scheme, "+:")] = 0;
-
-    /* A final 's' selects TLS. */
-    for (size_t i = 0; i < sizeof backends / sizeof *backends; i++) {
-        size_t length = strlen(backends[i]);
-        if (strncmp(scheme, backends[i], length) != 0) continue;
-        if (!scheme[length] || strcmp(scheme + length, "s") == 0) return backends[i];
-    }
-    return "";
+    return pawl_url_backend(url);
 }
 
 void make_client_options(const struct common_options *common, pawl_options *ret) {

@@ -2,8 +2,8 @@
  *
  * In `pawl run a -- pawl run a -- true`, the inner run would wait for the outer one, which waits
  * for its command. The service cannot detect that, because it sees two unrelated clients. So each
- * run passes its grants down in the environment. URLs are compared in a canonical form, because two
- * spellings can name the same service.
+ * run passes its grants down in the environment. Only a backend knows which parts of a URL
+ * select a lock, so whole URLs are compared, as in src/api/nesting.c.
  *
  * PAWL_ENCLOSING lists the enclosing grants, outermost first and separated by spaces:
  *
@@ -17,7 +17,6 @@
 #include "cli/common/open.h"
 #include "cli/supervisor/process_tree.h"
 #include "cli/supervisor/state.h"
-#include <ctype.h>
 #include <inttypes.h>
 #include <limits.h>
 #include <stdio.h>
@@ -32,112 +31,16 @@ static char *canonical_file_url(const struct url *url) {
     return canonical;
 }
 
-/* The parts of a URL that identify a lock namespace, with their defaults for each scheme. */
-static const struct scheme_defaults {
-    const char *scheme;
-    const char *service;
-    const char *port;
-    const char *path;
-    const char *param; /* the parameter that selects the namespace */
-    const char *value;
-    bool any_order; /* the order of the hosts does not matter */
-} schemes[] = {
-    {"redis", "redis", "6379", "0", "prefix", "pawl:", false},
-    {"rediss", "redis", "6379", "0", "prefix", "pawl:", false},
-    {"redis+sentinel", "sentinel", "26379", "0", "prefix", "pawl:", true},
-    {"redlock", "redlock", "6379", "0", "prefix", "pawl:", true},
-    {"redlocks", "redlock", "6379", "0", "prefix", "pawl:", true},
-    {"postgresql", "postgresql", "5432", "", "advisory-key", "hashtextextended", false},
-    {"postgres", "postgresql", "5432", "", "advisory-key", "hashtextextended", false},
-    {"mysql", "mysql", "3306", "", "socket", "", false},
-    {"etcd", "etcd", "2379", "", "prefix", "/pawl/", true},
-    {"etcds", "etcd", "2379", "", "prefix", "/pawl/", true},
-    {"kubernetes", "kubernetes", "443", "default", "prefix", "", false},
-};
-
-static const struct scheme_defaults *find_defaults(const struct url *url) {
-    for (size_t i = 0; i < sizeof schemes / sizeof *schemes; i++)
-        if (url->n_hosts && strcmp(url->scheme, schemes[i].scheme) == 0) return &schemes[i];
-    return NULL;
-}
-
-static int compare_strings(const void *a, const void *b) {
-    return strcmp(*(char *const *)a, *(char *const *)b);
-}
-
-static bool write_hosts(const struct url *url, const struct scheme_defaults *defaults, FILE *out) {
-    char **hosts = calloc(url->n_hosts, sizeof *hosts);
-    bool ok = hosts;
-    for (size_t i = 0; i < url->n_hosts && ok; i++) {
-        char port[16];
-        const char *host =
-            strcasecmp(url->hosts[i].host, "localhost") == 0 ? "127.0.0.1" : url->hosts[i].host;
-        snprintf(port, sizeof port, "%d", url->hosts[i].port);
-        ok = asprintf(&hosts[i], "%s:%s", host, url->hosts[i].port ? port : defaults->port) > 0;
-        for (char *c = ok ? hosts[i] : ""; *c; c++)
-            *c = (char)tolower((unsigned char)*c);
-    }
-
-    if (ok && defaults->any_order) qsort(hosts, url->n_hosts, sizeof *hosts, compare_strings);
-    for (size_t i = 0; i < url->n_hosts && hosts; i++) {
-        if (ok) fprintf(out, "%s%s", i ? "," : "", hosts[i]);
-        free(hosts[i]);
-    }
-
-    free(hosts);
-    return ok;
-}
-
-/* Writes the database and the namespace parameter. A Redis database comes from the path or from
- * ?db=, and follows the master name with Sentinel. An etcd path is equivalent to ?prefix=. */
-static void write_namespace(const struct url *url, const struct scheme_defaults *defaults,
-                            FILE *out) {
-    const char *db = url_param(url, "db");
-    const char *value = url_param(url, defaults->param);
-    const char *path = url->path;
-    if (strcmp(defaults->service, "etcd") == 0 && *path && !value) {
-        fprintf(out, "?prefix=/%s%s", path, path[strlen(path) - 1] == '/' ? "" : "/");
-        return;
-    }
-
-    bool master_only = strcmp(defaults->service, "sentinel") == 0 && !strchr(path, '/');
-    fputs(path, out);
-    if (master_only) fputc('/', out);
-    if (master_only || !*path) fputs(db ? db : defaults->path, out);
-    fprintf(out, "?%s=%s", defaults->param, value ? value : defaults->value);
-}
-
-static char *canonical_service_url(const struct url *url, const struct scheme_defaults *defaults) {
-    char *canonical = NULL;
-    size_t length;
-    FILE *out = open_memstream(&canonical, &length);
-    if (!out) return NULL;
-
-    fprintf(out, "%s://", defaults->service);
-    bool ok = write_hosts(url, defaults, out);
-    fputc('/', out);
-    write_namespace(url, defaults, out);
-    if (fclose(out) == 0 && ok) return canonical;
-
-    free(canonical);
-    return NULL;
-}
-
-/* Returns a canonical URL without credentials or timeouts, or NULL if memory is exhausted. For
- * example, file:/a/../b becomes file:/b, and redis://HOST gets its default port and database. */
+/* Returns the URL in pawl's spelling and without secrets, or NULL if memory is exhausted. The path
+ * of a lock directory is resolved, so file:/a/../b becomes file:/b. */
 static char *canonical_url(const char *url) {
     struct url *parsed;
-    char *redacted = display_url(url), *canonical = NULL;
-    if (!redacted || url_parse(url, &parsed, NULL)) return redacted;
+    if (url_parse(url, &parsed, NULL)) return display_url(url);
 
-    const struct scheme_defaults *defaults = find_defaults(parsed);
-    if (strcmp(parsed->scheme, "file") == 0) canonical = canonical_file_url(parsed);
-    if (defaults) canonical = canonical_service_url(parsed, defaults);
+    bool is_file = strcmp(parsed->scheme, "file") == 0;
+    char *canonical = is_file ? canonical_file_url(parsed) : strdup(parsed->redacted);
     url_free(parsed);
-    if (!canonical) return redacted;
-
-    free(redacted);
-    return canonical;
+    return canonical ? canonical : display_url(url);
 }
 
 /* Appends the variables with which libpq completes a PostgreSQL URL: they select the database. */

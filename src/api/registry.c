@@ -1,5 +1,8 @@
 #include "api/registry.h"
 #include "api/loader.h"
+#include "base/export.h"
+#include "base/url_alias.h"
+#include "pawl_private.h"
 #include <dlfcn.h>
 #include <stdio.h>
 #include <string.h>
@@ -37,6 +40,16 @@ static const struct scheme *find_scheme(const char *name) {
     for (const struct scheme *scheme = schemes; scheme->name; scheme++)
         if (strcmp(scheme->name, name) == 0) return scheme;
     return NULL;
+}
+
+PAWL_EXPORT const char *pawl_url_backend(const char *url) {
+    const char *alias = url_scheme_alias(url);
+    char name[32];
+    snprintf(name, sizeof name, "%s", alias ? alias : url);
+    name[strcspn(name, "+:")] = 0;
+
+    const struct scheme *scheme = find_scheme(name);
+    return scheme ? scheme->module : "";
 }
 
 static int load_module(const struct scheme *scheme, const struct module **ret, pawl_error *error) {

@@ -51,12 +51,10 @@ LOOP='while :; do read -rt 0.1 <>never; done'
     jq -e '.outcome == "lost" and .exit == 122 and (.reason | length > 0) and (.token | length > 0)' r
 }
 
-@test "nesting is detected through equivalent Redis URLs" {
-    for url in "$PAWL_URL/0" "$PAWL_URL?prefix=pawl:"; do
-        run --separate-stderr -125 pawl run n -- "$PAWL" run -u "$url" n -- touch ran
-        assert_stderr_contains "already runs under this lock"
-        [ ! -e ran ]
-    done
+@test "nesting is detected on the same Redis URL" {
+    run --separate-stderr -125 pawl run n -- "$PAWL" run -u "$PAWL_URL" n -- touch ran
+    assert_stderr_contains "already runs under this lock"
+    [ ! -e ran ]
     run -0 pawl run n -- "$PAWL" run -u "$PAWL_URL/1" n -- true
     run -0 pawl run n -- "$PAWL" run -u "$PAWL_URL?prefix=other:" n -- true
 }

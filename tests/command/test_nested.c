@@ -1,4 +1,4 @@
-/* Tests the detection of nested locks, which must recognize equivalent URLs. */
+/* Tests the detection of nested locks. */
 #include "cli/supervisor/state.h"
 #include <setjmp.h>
 #include <stdarg.h>
@@ -24,21 +24,12 @@ static void check_nesting(const char *outer, const char *inner, bool same) {
     free(chain);
 }
 
-static void test_equivalent_urls_conflict(void **state) {
+static void test_the_same_url_conflicts(void **state) {
     (void)state;
     static const char *const same[][2] = {
-        {"redis://h", "redis://u:pw@H:6379/0?timeout=1s"},
-        {"redis://h/3", "redis://h?db=3"},
-        {"redis://localhost", "redis://127.0.0.1"},
-        {"rediss://h", "rediss://h:6379?prefix=pawl:&cacert=/x"},
-        {"redis+sentinel://a,b/m", "redis+sentinel://b:26379,a/m/0"},
-        {"redis+sentinel://a,b/m/2", "redis+sentinel://b,a/m?db=2"},
-        {"redlock://a,b,c", "redlock://c:6379,B,a/0?instance-timeout=20ms"},
-        {"redlocks://a,b,c", "redlocks://c,b,a"},
-        {"postgresql://h/d",
-         "postgres://u:pw@h:5432/d?advisory-key=hashtextextended&sslmode=require"},
-        {"etcd://a,b", "etcd://b:2379,a?prefix=/pawl/"},
-        {"etcds://a/jobs", "etcds://a?prefix=/jobs/"},
+        {"redis://h", "redis://h"},
+        {"redis://h", "valkey://h"},
+        {"redis://u:old@h", "redis://u:new@h"},
         {"file:/", "file:/../"},
     };
 
@@ -59,6 +50,11 @@ static void test_different_namespaces_do_not_conflict(void **state) {
         {"redlock://a,b,c", "redlock://a,b,d"},
         {"postgresql://h/d", "postgresql://h/e"},
         {"postgresql://h/d", "postgresql://h/d?advisory-key=int8"},
+        {"postgresql://h?dbname=a", "postgresql://h?dbname=b"},
+        {"postgresql://h?password=x&dbname=a", "postgresql://h?password=x&dbname=b"},
+        {"postgresql://h/d?port=1", "postgresql://h/d?port=2"},
+        {"postgresql://a@h", "postgresql://b@h"},
+        {"postgresql://h/d", "postgresql://h/d?lease=on"},
         {"etcd://a", "etcd://a?prefix=/jobs/"},
         {"file:/", "file:/tmp"},
     };
@@ -89,7 +85,7 @@ static void test_conflict_requires_same_name_and_exclusive_mode(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_equivalent_urls_conflict),
+        cmocka_unit_test(test_the_same_url_conflicts),
         cmocka_unit_test(test_different_namespaces_do_not_conflict),
         cmocka_unit_test(test_conflict_requires_same_name_and_exclusive_mode),
     };
