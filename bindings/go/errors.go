@@ -4,6 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
+	"strings"
+	"unicode"
+	"unicode/utf8"
 )
 
 // A Code classifies an error. Use it as the target of [errors.Is].
@@ -94,10 +98,44 @@ type Error struct {
 }
 
 func (e *Error) Error() string {
-	if e.Name == "" {
-		return "pawl: " + e.Message
+	message := e.Message
+	if advisesCommand.MatchString(message) && !strings.Contains(message, "binding's install") {
+		message += commandSource
 	}
-	return fmt.Sprintf("pawl: lock %q: %s", e.Name, e.Message)
+	if e.Name == "" {
+		return "pawl: " + message
+	}
+	return fmt.Sprintf("pawl: lock %q: %s", redact(e.Name), message)
+}
+
+var (
+	advisesCommand = regexp.MustCompile(`\bpawl (doctor|fence reset|init|run --|token|who)`)
+	hasPassword    = regexp.MustCompile(`(?i)[:/]/[^/:]*:[^@]*@|@(tcp\(|unix\(|/)|(^|[^\w-])(ssl)?(password|pwd)\s?=`)
+)
+
+const commandSource = " (this module does not contain the pawl command; get it from a release " +
+	"archive, or with pip install pawl-lock)"
+
+// redact hides a name that is a misplaced connection string.
+func redact(name string) string {
+	if hasPassword.MatchString(name) {
+		return "***"
+	}
+	return name
+}
+
+// printable overwrites each byte of the characters that could control a terminal, as libpawl does.
+func printable(text string) string {
+	result := []byte(text)
+	for i := 0; i < len(text); {
+		r, size := utf8.DecodeRuneInString(text[i:])
+		isInvalid := r == utf8.RuneError && size == 1
+		if isInvalid || unicode.In(r, unicode.Cc, unicode.Zl, unicode.Zp, unicode.Bidi_Control) {
+			copy(result[i:], strings.Repeat("?", size))
+		}
+		i += size
+	}
+	return string(result)
 }
 
 // Is reports whether target is the error's code, or [ErrBusy] after a timeout.

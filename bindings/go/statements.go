@@ -320,7 +320,7 @@ func classifyText(text string) error {
 		}
 
 		line, _, _ := strings.Cut(text[start+len("pawl: "):], "\n")
-		return newError(refusal.code, line)
+		return newError(refusal.code, printable(line))
 	}
 	return nil
 }

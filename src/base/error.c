@@ -1,5 +1,6 @@
 #include "base/error.h"
 #include "base/abi_struct.h"
+#include "base/utf8.h"
 #include "os/compat.h"
 #include <errno.h>
 #include <stdarg.h>
@@ -27,6 +28,10 @@ static void format_error(pawl_error *ret, int code, const char *node, const char
         snprintf(error.message + n, sizeof error.message - (size_t)n, ": %s%s",
                  compat_strerror(saved_errno, buffer, sizeof buffer),
                  error_sandbox_advice(saved_errno));
+
+    /* Messages quote other clients and servers, which must not be able to control a terminal. */
+    utf8_replace_unprintable(error.message);
+    utf8_replace_unprintable(error.node);
     abi_struct_write(ret, &error);
 }
 

@@ -4,7 +4,8 @@
 #define PAWL_BASE_ERROR_H
 #include "pawl.h"
 
-/* Fills *error and returns `code`. `error` and `node` may be NULL. Preserves errno. */
+/* Fills *error and returns `code`. `error` and `node` may be NULL. Preserves errno.
+ * Characters that could control a terminal become '?'. */
 int error_set(pawl_error *error, int code, const char *node, const char *format, ...)
     __attribute__((format(printf, 4, 5)));
 

@@ -101,15 +101,6 @@ void holder_info_free(struct holder_info *holder_info) {
     url_free_params(holder_info->params, holder_info->n);
 }
 
-/* Holder info comes from other clients, so it must not be able to control a terminal. */
-static void replace_unprintable(char *text) {
-    for (uint32_t code; *text;) {
-        size_t n = utf8_next(text, &code);
-        if (!utf8_is_printable(code)) memset(text, '?', n);
-        text += n;
-    }
-}
-
 void holder_info_format(const pawl_entry *entry, char *ret, size_t size) {
     /* Each known detail starts with a separator, and the first separator is skipped. */
     char pid[32] = "", origin[HOLDER_INFO_SIZE] = "", label[SHOWN_LABEL_MAX + 8] = "";
@@ -141,7 +132,7 @@ void holder_info_describe(const char *text, char *ret, size_t size) {
     if (!entry.command && !entry.pid) entry = (pawl_entry){0}; /* not written by pawl */
     entry.label = NULL; /* errors and fences have no room for it */
     holder_info_format(&entry, ret, size);
-    replace_unprintable(ret);
+    utf8_replace_unprintable(ret);
     holder_info_free(&holder_info);
 }
 

@@ -1,4 +1,5 @@
 #include "base/redact.h"
+#include "base/error.h"
 #include "base/url_alias.h"
 #include <ctype.h>
 #include <stdio.h>
@@ -22,22 +23,39 @@ static bool has_password_before_host(const char *text) {
     return at_sign && memchr(authority, ':', (size_t)(at_sign - authority));
 }
 
-bool redact_is_connection_string(const char *text) {
+/* Returns whether the text starts with the scheme of a service, and the rest matches `patterns`. */
+static bool matches_service(const char *patterns, const char *text) {
     char scheme[32];
     text = url_skip_api_prefix(text);
     snprintf(scheme, sizeof scheme, "%.*s", (int)strcspn(text, ":;/ "), text);
-    const char *rest = text + strlen(scheme);
 
     bool is_service = url_matches(
         "redis* redlock* valkey* postg* pgsql psql pgx* mysql* mariadb* etcd* unix sentinel",
         scheme);
-    if (is_service && url_matches(":/* ;/* //* :*=* :*:*@/*", rest)) return true;
+    return is_service && url_matches(patterns, text + strlen(scheme));
+}
+
+bool redact_has_password(const char *text) {
+    if (!strpbrk(text, "@=")) return false; /* each acquisition checks its name */
 
     /* "reset-password=7" is a valid lock name. */
-    return has_password_before_host(text) ||
+    return has_password_before_host(text) || matches_service(":/*:*@* :*:*@/*", text) ||
            url_matches("password=* *[!a-z0-9_-]password=* *[!a-z0-9_-]sslpassword=* "
-                       "*[!a-z0-9_-]pwd=*",
+                       "*[!a-z0-9_-]pwd=* *=*[[:blank:]]password[[:blank:]]=* *:*@tcp(* *:*@unix(*",
                        text);
+}
+
+bool redact_is_connection_string(const char *text) {
+    return matches_service(":/* ;/* //* :*=*", text) || redact_has_password(text);
+}
+
+int redact_check_path(const char *path, pawl_error *error) {
+    /* A binding has put the working directory first, and may have merged the URL's slashes. */
+    if (!redact_has_password(path) && !url_matches("*:/*:*@*", path)) return PAWL_OK;
+
+    return error_set(error, PAWL_EINVALID, NULL,
+                     "expected a path, but got a connection string with a password; to name a "
+                     "database as a store, pass a connection to it");
 }
 
 bool redact_is_misplaced(const char *key, const char *value) {

@@ -14,12 +14,19 @@
  * parameters that pawl knows are shown. */
 #ifndef PAWL_BASE_REDACT_H
 #define PAWL_BASE_REDACT_H
+#include "pawl.h"
 #include <stdbool.h>
 
 #define REDACTED "***"
 
 /* Returns true if the parameter with this decoded name holds a secret. */
 bool redact_is_secret_key(const char *key);
+
+/* Returns true if the text looks like a URL or another connection string with a password. */
+bool redact_has_password(const char *text);
+
+/* Returns PAWL_EINVALID if a path is such a string. Later errors would quote the path. */
+int redact_check_path(const char *path, pawl_error *error);
 
 /* Returns true if the text as a whole looks like the URL of a lock service, or like another
  * connection string with a password. Names such as "user:ana@example.com" do not. */

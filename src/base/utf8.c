@@ -1,4 +1,5 @@
 #include "base/utf8.h"
+#include <string.h>
 
 size_t utf8_decode(const char *text, size_t length, uint32_t *ret_code) {
     static const uint32_t minimum_for_size[] = {[2] = 0x80, [3] = 0x800, [4] = 0x10000};
@@ -42,4 +43,12 @@ bool utf8_is_printable(uint32_t code) {
     if (code == 0x61C || code == 0x200E || code == 0x200F) return false;
     if ((code >= 0x2028 && code <= 0x202E) || (code >= 0x2066 && code <= 0x2069)) return false;
     return code != UTF8_INVALID;
+}
+
+void utf8_replace_unprintable(char *text) {
+    for (uint32_t code; *text;) {
+        size_t n = utf8_next(text, &code);
+        if (!utf8_is_printable(code)) memset(text, '?', n);
+        text += n;
+    }
 }

@@ -21,6 +21,9 @@ bool utf8_is_valid(const char *text, size_t length);
  * bidirectional controls and UTF8_INVALID are not. */
 bool utf8_is_printable(uint32_t code);
 
+/* Overwrites each byte of the characters that are not printable with '?'. */
+void utf8_replace_unprintable(char *text);
+
 static inline bool utf8_is_continuation(char byte) {
     return ((unsigned char)byte & 0xC0) == 0x80;
 }

@@ -1,4 +1,5 @@
 #include "core/group.h"
+#include "base/utf8.h"
 #include "core/lifecycle.h"
 #include "core/report.h"
 #include "os/clock.h"
@@ -76,6 +77,7 @@ void group_handle_failed_part(pawl_lock *lock, pawl_lock **part) {
         pawl_error cause = error;
         snprintf(error.message, sizeof error.message, "'%.100s': %.400s", (*part)->name,
                  cause.message);
+        utf8_replace_unprintable(error.message);
     }
     error.code = code;
 

@@ -1,4 +1,5 @@
 #include "core/report.h"
+#include "base/utf8.h"
 #include "core/parts.h"
 #include <stdio.h>
 #include <string.h>
@@ -105,6 +106,7 @@ void report_event(pawl_lock *lock, int type, pawl_event *ret) {
     }
     report_copy_details(ret, &error);
     if (message) snprintf(ret->message, sizeof ret->message, "%s", message);
+    utf8_replace_unprintable(ret->message);
 }
 
 void report_next_observed(pawl_client *client) {

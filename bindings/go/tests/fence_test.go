@@ -344,6 +344,17 @@ func TestClassifyReadsOnlyTheInnermostErrors(t *testing.T) {
 	equal(t, pawl.Classify(quoting), quoting)
 }
 
+func TestErrorHidesAPasswordInTheName(t *testing.T) {
+	for _, name := range []string{"host=db password=x", "redis://:x@db", "app:x@tcp(db)/app"} {
+		equal(t, (&pawl.Error{Name: name, Message: "m"}).Error(), `pawl: lock "***": m`)
+	}
+}
+
+func TestAdviceSaysWhereToGetTheCommand(t *testing.T) {
+	message := pawl.Classify(errors.New("pawl_stale_token")).Error()
+	equal(t, strings.Contains(message, "release archive"), true)
+}
+
 func TestFenceOnRedis(t *testing.T) {
 	type evalFunc func(lock pawl.GrantSource, script string, keys []string, args ...any) (any, error)
 	withGoRedis := func(client redis.UniversalClient) evalFunc {

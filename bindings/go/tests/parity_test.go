@@ -119,7 +119,7 @@ func TestRefusalsAreThoseOfLibpawl(t *testing.T) {
 
 	for _, literal := range literals {
 		pattern, _ := strconv.Unquote(literal)
-		for _, ending := range []string{"", "7\nCONTEXT: a", " pawl_local_token"} {
+		for _, ending := range []string{"", "7\nCONTEXT: a", " pawl_local_token", "\x1b\r\u009b\u202e\u2028\xff\ufffdé"} {
 			text := "ERROR: " + pattern + ending
 			equal(t, outcome(nil, pawl.Classify(errors.New(text))),
 				outcome(libpawl.Call("classify", text, pawl.Grant{})))

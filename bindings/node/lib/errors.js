@@ -47,12 +47,17 @@ function errorFromCode(code, message, holder, reason) {
   return error;
 }
 
-const describeLock = (name) => `lock ${JSON.stringify(name)}`;
+const PASSWORD = /[:/]\/[^/:]*:[^@]*@|@(tcp\(|unix\(|\/)|(^|[^\w-])(ssl)?(password|pwd)\s?=/i;
+const UNPRINTABLE = /[\p{Cc}\p{Bidi_Control}\u2028\u2029]/gu;
+
+// A name may be a misplaced connection string, or a user's input.
+const redact = (name) => (PASSWORD.test(name) ? '***' : name);
+const describeLock = (name) => `lock ${JSON.stringify(redact(name))}`.replace(UNPRINTABLE, '?');
 
 // Adds the lock's name to an error of pawl, unless the error already has one. Returns `error`.
 function aboutLock(error, name) {
   if (error instanceof PawlError && error.lockName === undefined && name !== undefined) {
-    error.lockName = name;
+    error.lockName = redact(name); // Node.js prints the properties of an error
     error.message = `${describeLock(name)}: ${error.message}`;
     Error.captureStackTrace(error, aboutLock); // the stack contains the message
   }

@@ -174,3 +174,12 @@ for (const [format, outfile] of Object.entries({ cjs: 'out/app.cjs', esm: 'out/a
     await runFile(outfile);
   });
 }
+
+test('an error repeats neither a misplaced password nor control characters', async () => {
+  const locks = new pawl.Client('mem:');
+  for (const text of ['host=db password=hunter2', 'redis://:hunter2@db', '\x1b\x9b\u202e']) {
+    const attempt = locks.request(text, { seal: pawl.directoryStore(text) }, () => {});
+    await assert.rejects(attempt, (error) => !/hunter2|[\x1b\x9b\u202e]/.test(error.message));
+  }
+  await locks.close();
+});

@@ -164,3 +164,18 @@ async def test_a_set_seals_each_name_but_writes_with_one(report):
             await pawl.fenced_replace_async(b"new", report, lock)
         await pawl.fenced_replace_async(b"new", report, lock.grants[1])
     assert report.read_bytes() == b"new"
+
+
+@pytest.mark.parametrize("text", ["host=db password=hunter2", "postgresql://app:hunter2@db/app"])
+def test_errors_do_not_repeat_a_misplaced_connection_string(text):
+    with pawl.Client("mem:secrets") as locks:
+        for name, seal in (text, []), ((text,), []), ("a", text), ("a", text.replace("//", "/")):
+            with pytest.raises((pawl.InvalidArgument, TypeError)) as raised:
+                locks.acquire(name, seal=seal)
+            assert "hunter2" not in str(raised.value)
+
+
+def test_errors_do_not_repeat_control_characters(tmp_path):
+    with pawl.Client("mem:controls") as locks, pytest.raises(pawl.Denied) as raised:
+        locks.acquire("a\x1b\x9b\u202e", seal=tmp_path / "\r")
+    assert str(raised.value).isprintable()

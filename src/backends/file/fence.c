@@ -1,6 +1,7 @@
 #include "backends/file/fence.h"
 #include "backends/file/directory.h"
 #include "base/metrics.h"
+#include "base/redact.h"
 #include "os/clock.h"
 #include "os/fd.h"
 #include <errno.h>
@@ -24,6 +25,7 @@ struct pawl_passage {
 static int open_data(const char *path, struct fence_directory *ret, pawl_error *error) {
     char absolute[PATH_MAX];
     if (!path || !*path) return error_set(error, PAWL_EINVALID, NULL, "the path is empty");
+    if (redact_check_path(path, error)) return PAWL_EINVALID;
     if (!fs_absolute(path, absolute)) return directory_errno(NULL, path, "resolve", error);
 
     int code = directory_check_mount(absolute, USE_FENCES, error);

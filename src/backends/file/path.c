@@ -1,5 +1,6 @@
 #include "backends/file/path.h"
 #include "backends/file/token.h"
+#include "base/redact.h"
 #include "os/clock.h"
 #include "os/fd.h"
 #include <errno.h>
@@ -7,6 +8,7 @@
 #include <unistd.h>
 
 int path_resolve(const char *name, char ret[PATH_MAX], pawl_error *error) {
+    if (redact_check_path(name, error)) return PAWL_EINVALID;
     if (!fs_absolute(name, ret)) return directory_errno(NULL, name, "resolve", error);
 
     int code = directory_check_mount(ret, USE_LOCKS, error);

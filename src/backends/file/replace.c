@@ -8,6 +8,7 @@
  * durable before the rename, so no crash leaves new content under an old fence. */
 #include "backends/file/directory.h"
 #include "backends/file/fence.h"
+#include "base/redact.h"
 #include "os/clock.h"
 #include "os/fd.h"
 #include <errno.h>
@@ -116,6 +117,7 @@ static int rename_temporary(pawl_draft *draft) {
 
 static int open_directory(pawl_draft *draft) {
     const char *path = draft->path, *name = fs_last_component(path);
+    if (redact_check_path(path, draft->error)) return PAWL_EINVALID;
     if (!*name || strcmp(name, FENCES_NAME) == 0 ||
         strncmp(name, TEMPORARY_PREFIX, strlen(TEMPORARY_PREFIX)) == 0)
         return error_set(draft->error, PAWL_EINVALID, path,

@@ -1,4 +1,5 @@
 #include "backends/redis/race.h"
+#include "base/utf8.h"
 #include "net/drive.h"
 #include "os/clock.h"
 #include <stdio.h>
@@ -98,6 +99,8 @@ static void report_failures(const struct progress *progress, pawl_error *error) 
         snprintf(cause.message + used, sizeof cause.message - used, "%s%s",
                  i ? ", " : "; also tried ", progress->links[i].name);
     }
+
+    utf8_replace_unprintable(cause.message);
 
     const char *servers = progress->race->role == RESP_SENTINEL ? "sentinels" : "servers";
     error_all_failed(error, &cause, progress->n_started, servers);

@@ -35,6 +35,14 @@ static void test_errno_description_is_appended(void **data) {
     assert_int_equal(errno, EACCES);
 }
 
+static void test_control_characters_are_replaced(void **data) {
+    (void)data;
+    pawl_error error = PAWL_ERROR_INIT;
+    error_set(&error, PAWL_GSTALE, "a\rb", "by %s", "\033[2J\n \xC2\x9B \xD8\x9C \xFF é");
+    assert_string_equal(error.message, "by ?[2J? ?? ?? ? é");
+    assert_string_equal(error.node, "a?b");
+}
+
 static void test_long_text_is_truncated(void **data) {
     (void)data;
     struct {
@@ -113,6 +121,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_set_fills_fields_and_preserves_errno),
         cmocka_unit_test(test_errno_description_is_appended),
+        cmocka_unit_test(test_control_characters_are_replaced),
         cmocka_unit_test(test_long_text_is_truncated),
         cmocka_unit_test(test_smaller_struct_is_not_overrun),
         cmocka_unit_test(test_copy_respects_both_struct_sizes),

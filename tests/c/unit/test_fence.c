@@ -104,6 +104,46 @@ static void test_classifies_wrapped_errors(void **state) {
     assert_int_equal(pawl_fence_classify(NULL, &error), PAWL_OK);
 }
 
+static void assert_refused_in_secret(int code, const pawl_error *error) {
+    assert_int_equal(code, PAWL_EINVALID);
+    assert_non_null(strstr(error->message, "connection string"));
+    assert_null(strstr(error->message, "hunter"));
+    assert_null(strstr(error->node, "hunter"));
+}
+
+static void test_a_connection_string_is_neither_a_path_nor_a_name(void **state) {
+    (void)state;
+    static const char *const strings[] = {
+        "host=db password=hunter2",    "host = db password = hunter2",
+        "Server=db;Pwd=hunter2",       "jdbc:postgresql://db/app?user=a&password=hunter2",
+        "redis://:hunter2@db",         "postgresql:/app:hunter2@db/app",
+        "mysql://app:hunter/2@db/app", "app:hunter2@tcp(db:3306)/app",
+    };
+    const pawl_grant grant = {sizeof grant, "a", 1, "mem"};
+    pawl_error error = PAWL_ERROR_INIT;
+    pawl_client *client;
+    pawl_draft *draft;
+    pawl_lock *lock;
+    assert_int_equal(pawl_open("mem:secrets", NULL, &client, NULL), PAWL_OK);
+
+    for (size_t i = 0; i < sizeof strings / sizeof *strings; i++) {
+        char path[128] = "/srv/";
+        strcat(path, strings[i]);
+        assert_refused_in_secret(pawl_seal_directory(path, &grant, PAWL_SEAL_STRICT, NULL, &error),
+                                 &error);
+        assert_refused_in_secret(pawl_draft_open(path, &grant, NULL, &draft, &error), &error);
+        assert_refused_in_secret(pawl_acquire(client, strings[i], NULL, &lock, &error), &error);
+    }
+
+    static const char *const names[] = {"user:ana@example.com", "reset-password=7", "redis:shard=3",
+                                        "https://example.com:443/@ana"};
+    for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
+        assert_int_equal(pawl_acquire(client, names[i], NULL, &lock, NULL), PAWL_OK);
+        assert_int_equal(pawl_release(lock, PAWL_FOREVER, NULL), PAWL_OK);
+    }
+    pawl_close(client);
+}
+
 static void test_a_failed_or_published_draft_can_only_be_closed(void **state) {
     (void)state;
     char directory[] = "/tmp/pawl-draft-XXXXXX";
@@ -148,6 +188,7 @@ int main(void) {
         cmocka_unit_test(test_refuses_bad_arguments),
         cmocka_unit_test(test_statements_look_like_no_placeholder_or_refusal),
         cmocka_unit_test(test_lua_keeps_the_shebang_and_the_hash_slot),
+        cmocka_unit_test(test_a_connection_string_is_neither_a_path_nor_a_name),
         cmocka_unit_test(test_classifies_wrapped_errors),
         cmocka_unit_test(test_a_failed_or_published_draft_can_only_be_closed),
     };

@@ -1,5 +1,7 @@
 """Exceptions."""
 
+import re
+
 
 class Error(Exception):
     """The base class of pawl's exceptions. An attribute that does not apply is None.
@@ -109,10 +111,21 @@ _BY_CODE: dict[int, type[Error]] = {
 _REASONS = dict(enumerate(["expired", "revoked", "session", "max_hold", "closed"]))
 
 
+_PASSWORD = re.compile(
+    r"[:/]/[^/:]*:[^@]*@|@(tcp\(|unix\(|/)|(^|[^\w-])(ssl)?(password|pwd)\s?=", re.I
+)
+_UNPRINTABLE = re.compile(r"[\x00-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]")
+
+
+def shown(name: str) -> str:
+    """Return a name for a message. It may be a misplaced connection string, or a user's input."""
+    return "***" if _PASSWORD.search(name) else _UNPRINTABLE.sub("?", name)
+
+
 def from_code(
     code: int, message: str, name: str | None = None, holder: str = "", reason: int = -1
 ) -> Error:
-    error = _BY_CODE.get(code, Error)(f'lock "{name}": {message}' if name else message)
+    error = _BY_CODE.get(code, Error)(f'lock "{shown(name)}": {message}' if name else message)
     error.name = name
     error.holder = holder or None
     error.reason = _REASONS.get(reason) if isinstance(error, LockLost) else None

@@ -51,7 +51,8 @@ public sealed class LockView implements Grant permits Held {
   public Grant grant(String member) {
     int index = acquisition.names.indexOf(member);
     if (index < 0) index = List.of(names).indexOf(member);
-    if (index < 0) throw new IllegalArgumentException(member + " is not part of this lock");
+    if (index < 0)
+      throw new IllegalArgumentException(Native.about(member, "it is not part of this lock"));
     return new Claim(names[index], tokens[index], backend(), acquisition.options.shared, 0);
   }
 

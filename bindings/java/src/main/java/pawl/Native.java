@@ -7,9 +7,18 @@ import java.time.Duration;
 import java.util.Arrays;
 import java.util.List;
 import java.util.concurrent.CancellationException;
+import java.util.regex.Pattern;
 
 /** The functions of libpawl, which its headers describe, and their conversions. */
 final class Native {
+  private static final Pattern ADVISES_COMMAND =
+      Pattern.compile("\\bpawl (doctor|fence reset|init|run --|token|who)");
+  private static final Pattern PASSWORD =
+      Pattern.compile(
+          "(?i)[:/]/[^/:]*:[^@]*@|@(tcp\\(|unix\\(|/)|(^|[^\\w-])(ssl)?(password|pwd)\\s?=");
+  private static final Pattern UNPRINTABLE =
+      Pattern.compile("[\\p{Cc}\\x{61c}\\x{200e}\\x{200f}\\x{2028}-\\x{202e}\\x{2066}-\\x{2069}]");
+
   static final int MAX_NAME_BYTES = 512;
   static final int MAX_NAMES = 256;
   static final long FOREVER = Long.MAX_VALUE;
@@ -98,8 +107,16 @@ final class Native {
     return millis(duration);
   }
 
+  /** Composes a message. The name may be a misplaced connection string, or a user's input. */
   static String about(String name, String text) {
-    return name.isEmpty() ? text : "lock \"" + name + "\": " + text;
+    if (ADVISES_COMMAND.matcher(text).find() && !text.contains("binding's install")) {
+      text +=
+          " (this jar does not contain the pawl command; get it from a release archive, or with"
+              + " pip install pawl-lock)";
+    }
+    if (PASSWORD.matcher(name).find()) name = "***";
+    String message = name.isEmpty() ? text : "lock \"" + name + "\": " + text;
+    return UNPRINTABLE.matcher(message).replaceAll("?");
   }
 
   /** Converts a PAWL_E* or PAWL_G* code. Their values are stable. Unknown strings are empty. */

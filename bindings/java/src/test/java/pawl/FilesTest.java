@@ -72,4 +72,15 @@ class FilesTest {
     assertThrows(
         WrongLockException.class, () -> Store.of(directory).seal(Grant.of(name, 2, "file")));
   }
+
+  @Test
+  void messagesHidePasswordsAndControlCharacters() {
+    assertEquals("lock \"***\": m", Native.about("jdbc:postgresql://db/app?password=x", "m"));
+    assertEquals("lock \"a??\": m?", Native.about("a\033\u202e", "m\r"));
+  }
+
+  @Test
+  void adviceSaysWhereToGetTheCommand() {
+    assertTrue(Native.about("a", "run pawl token advance URL").contains("release archive"));
+  }
 }
