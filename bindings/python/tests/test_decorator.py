@@ -93,3 +93,34 @@ def test_a_missing_keyword_fails_the_call(decorate):
     assert finish(locked(account="a")) == "a"
     with pytest.raises(TypeError, match="account"):
         finish(locked("a"))
+
+
+def keyword_session(amount, account, currency="EUR", *, session): ...
+def last_session(self, account, session): ...
+def first_session(session, account, amount): ...
+
+
+@pytest.mark.parametrize(
+    "model, args, kwargs",
+    [
+        (keyword_session, (100, "a"), {}),
+        (last_session, (object(), "a"), {}),
+        (first_session, (), {"account": "a", "amount": 100}),
+        (plain, (100, "a"), {"retries": 3}),
+    ],
+)
+def test_an_inner_decorator_may_supply_or_remove_arguments(decorate, model, args, kwargs):
+    assert finish(decorate(lambda account: account, model)(*args, **kwargs)) == "a"
+
+
+@pytest.mark.parametrize(
+    "get_name, model, args, kwargs",
+    [
+        (lambda account: account, first_session, ("a", "100"), {}),
+        (lambda session="none": session, keyword_session, (100, "a"), {}),
+        (lambda currency: currency, keyword_session, (100, "a"), {"unit": "USD"}),
+    ],
+)
+def test_an_argument_that_it_may_change_is_not_guessed(decorate, get_name, model, args, kwargs):
+    with pytest.raises(TypeError, match="inner decorator"):
+        finish(decorate(get_name, model)(*args, **kwargs))

@@ -13,7 +13,7 @@ import re
 import sys
 import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from contextvars import ContextVar
 from datetime import timedelta
 from functools import partial
@@ -32,6 +32,7 @@ from ._errors import (
     Overloaded,
     StaleToken,
     Unreachable,
+    shown,
 )
 from ._libraries import is_driver_failure
 from ._scheduler import call
@@ -376,7 +377,7 @@ class BaseLock:
     def _trace(self, kind: EventType) -> None:
         if self._session.on_event or logger.isEnabledFor(logging.DEBUG):
             name, token, _ = self.grants[0]
-            message = f'lock "{name}": {kind}, token {token}'
+            message = f'lock "{shown(name)}": {kind}, token {token}'
             self._session.report(Event(kind, name, token, None, message))
 
     # --- blocks ---
@@ -516,12 +517,55 @@ def _select_arguments(
             )
 
     def select(*args: object, **kwargs: object) -> Names:
-        bound = offered.bind(*args, **kwargs)
-        bound.apply_defaults()
-        named = kwargs | bound.arguments
+        try:
+            bound = offered.bind(*args, **kwargs)
+            bound.apply_defaults()
+            named = kwargs | bound.arguments
+        except TypeError:
+            if not hasattr(function, "__wrapped__"):
+                raise
+            named = _bind_above_decorator(offered, wanted, args, kwargs)
         return get_name(**{name: named[name] for name in named if wants_all or name in wanted})
 
     return select
+
+
+def _bind_above_decorator(
+    offered: inspect.Signature,
+    wanted: Container[str],
+    args: tuple[object, ...],
+    kwargs: dict[str, object],
+) -> dict[str, object]:
+    """Name the arguments of a call that an inner decorator extends or shortens.
+
+    A guess could select another lock, so the result has only the values that are certain.
+    """
+    parameters = offered.parameters
+    has_keywords = any(each.kind == Parameter.VAR_KEYWORD for each in parameters.values())
+    known = {name: kwargs[name] for name in kwargs if has_keywords or name in parameters}
+    bound = offered.bind_partial(*args, **known)
+    if len(known) == len(kwargs):  # an unknown keyword may be an alias that replaces a default
+        bound.apply_defaults()
+    named = dict(bound.arguments)
+
+    # If a positional argument is missing, the decorator may insert it in the place of any parameter
+    # that the lock's name does not need. That would shift the later ones.
+    positional = [name for name, each in parameters.items() if each.kind < each.VAR_POSITIONAL]
+    if any(
+        name not in named and parameters[name].default is Parameter.empty for name in positional
+    ):
+        uncertain = itertools.dropwhile(lambda n: n in wanted or n in ("self", "cls"), parameters)
+        for name in uncertain:
+            named.pop(name, None)
+
+    named = kwargs | named
+    for name in parameters:
+        if name in wanted and name not in named:
+            raise TypeError(
+                f"the lock's name needs '{name}', which is missing, or which an inner decorator "
+                "may change; pass it as a keyword, or put the lock's decorator below the other one"
+            )
+    return named
 
 
 class Campaign:
