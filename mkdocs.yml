@@ -60,6 +60,7 @@ nav:
       - docs/failures.md
   - Use:
       - docs/installing.md
+      - docs/upgrading.md
       - docs/fencing.md
       - docs/recipes.md
       - docs/serverless.md
@@ -97,6 +98,7 @@ nav:
       - CONTRIBUTING.md
       - docs/internals/architecture.md
       - docs/internals/backend.md
+      - docs/internals/schemas.md
       - docs/internals/protocol.md
       - docs/internals/testing.md
       - docs/internals/guarantee-index.md

@@ -74,7 +74,7 @@ test_contract() { # [PYTEST_ARGUMENT...]
 }
 
 test_batches_and_fences() { # KEYWORDS
-    run_tests faults/{test_batches.py,test_fences.py,fencing} -k "$1"
+    run_tests faults/{test_batches.py,test_fences.py,test_upgrades.py,fencing} -k "$1"
 }
 
 test_refusal() { # VERSION [PACKAGE]
@@ -145,11 +145,13 @@ latest_postgresql() {
     test_contract faults/postgresql/test_{connect,listing,tokens,fence,install,protect,pipeline,pooler}.py \
         faults/postgresql/test_lease{s,_races}.py \
         faults/libpq command/{doctor_postgresql,postgresql_schema}.bats
+    run_tests faults/test_upgrades.py -k postgresql
 }
 
 latest_mysql() {
     use_mysql 9
     test_contract faults/mysql faults/test_{batches,lease_rows}.py command/mysql.bats
+    run_tests faults/test_upgrades.py -k mysql
 }
 
 latest_etcd() {

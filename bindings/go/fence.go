@@ -86,8 +86,9 @@ func isSerializationFailure(err error) bool {
 	return err != nil && serializationFailure.MatchString(err.Error())
 }
 
-// Install creates what fences and locks need. Any role that may use both can repeat it. On MySQL it
-// commits the current transaction.
+// Install creates or upgrades what fences and locks need. A newer schema is not changed. Once the
+// schema is current, any role that may use both can repeat it. On MySQL it commits the current
+// transaction.
 func (db DB) Install(ctx context.Context) error {
 	statements, err := InstallSQL(db.dialect)
 	for i := 0; err == nil && i < len(statements); i++ {
@@ -95,9 +96,12 @@ func (db DB) Install(ctx context.Context) error {
 	}
 
 	// MySQL needs the privilege even if the tables exist.
-	if err != nil && strings.Contains(err.Error(), "CREATE command denied") &&
-		db.exec(ctx, "DO (SELECT 1 FROM pawl_lease, pawl_period, pawl_fence LIMIT 0)") == nil {
-		return nil
+	if err != nil && strings.Contains(err.Error(), "CREATE command denied") {
+		for _, statement := range statements {
+			if strings.HasSuffix(statement, probe) && db.exec(ctx, statement) == nil {
+				return nil
+			}
+		}
 	}
 	return err
 }

@@ -22,3 +22,15 @@ CREATE TABLE IF NOT EXISTS pawl_fence (
   backend VARCHAR(31),
   used_at BIGINT
 ) ENGINE = InnoDB;
+CREATE TABLE IF NOT EXISTS pawl_schema (
+  revision INT NOT NULL PRIMARY KEY,
+  oldest_client INT NOT NULL
+) ENGINE = InnoDB;
+/*M! SET STATEMENT lock_wait_timeout = 2, innodb_lock_wait_timeout = 2 FOR */
+INSERT /*+ SET_VAR(lock_wait_timeout = 2) */ IGNORE INTO pawl_schema
+  (revision, oldest_client) VALUES (2, 1);
+SELECT CASE WHEN MAX(revision) >= 2
+  THEN (SELECT COUNT(*) FROM pawl_lease, pawl_period, pawl_fence WHERE FALSE)
+  ELSE ~0 + LENGTH(COALESCE('pawl_' 'outdated_schema', COUNT(*))) END
+  INTO @pawl_token FROM pawl_schema /* probe */;
+COMMIT;

@@ -34,8 +34,15 @@ var installSQL = templates{
   token BIGINT NOT NULL,
   backend TEXT,
   used_at BIGINT
-)`},
+)`, "CREATE TABLE IF NOT EXISTS pawl_schema AS SELECT CAST(2 AS INT) AS revision, CAST(1 AS INT) AS oldest_client"},
 }
+
+// The revisions of src/base/revision.h. The embedded scripts state their own.
+var (
+	postgresRevision = regexp.MustCompile(`Installs revision (\d+)`).FindStringSubmatch(postgresSchema)[1]
+	mysqlRevision    = regexp.MustCompile(`MAX\(revision\) >= (\d+)`).FindStringSubmatch(mysqlSchema)[1]
+	sqliteRevision   = "2"
+)
 
 func (d Dialect) canonical() (Dialect, error) {
 	switch d {
@@ -102,6 +109,17 @@ func sqlCheck(fail func(marker string) string, isIntact, token, backend string) 
 		" WHEN " + token + " = {token} THEN {token} ELSE " + fail("unsealed_token") + " END"
 }
 
+func sqlServes(fail func(marker string) string, revision string) string {
+	return "(SELECT CASE WHEN MAX(revision) < " + revision + " THEN " + fail("outdated_schema") +
+		" WHEN MAX(oldest_client) > " + revision + " THEN " + fail("outdated_client") +
+		" ELSE TRUE END FROM pawl_schema)"
+}
+
+var (
+	postgresServes = " FROM pawl.require_revision(" + postgresRevision + ")"
+	mysqlServes    = sqlServes(mysqlReadFail, mysqlRevision)
+)
+
 func postgresCall(call string) string { return "SELECT CAST(pawl." + call + " AS pg_catalog.text)" }
 
 func mysqlFailOn(marker, column string) string {
@@ -116,13 +134,18 @@ func mysqlRead(value string) string {
 	return "SELECT " + value + " INTO @pawl_token FROM pawl_fence WHERE name = X'{name}'"
 }
 
-func sqliteFail(marker string) string {
-	return "json_extract('0', coalesce('pawl_' || '" + marker + "', name))"
+func sqliteFailOn(marker, column string) string {
+	return "json_extract('0', coalesce('pawl_' || '" + marker + "', " + column + "))"
 }
+
+func sqliteFail(marker string) string { return sqliteFailOn(marker, "name") }
+
+func sqliteReadFail(marker string) string { return sqliteFailOn(marker, "COUNT(*)") }
 
 func sqliteUpsert(token string) string {
 	return "INSERT INTO pawl_fence (name, token, backend, used_at) VALUES (" + sqliteName + ", " + token +
-		", {backend}, unixepoch()) ON CONFLICT (name) DO UPDATE SET used_at = excluded.used_at"
+		", {backend}, CASE WHEN " + sqlServes(sqliteReadFail, sqliteRevision) + " THEN unixepoch() END)" +
+		" ON CONFLICT (name) DO UPDATE SET used_at = excluded.used_at"
 }
 
 // templates has the statements for each dialect.
@@ -130,7 +153,7 @@ type templates map[Dialect][]string
 
 var fenceSQL = templates{
 	PostgreSQL: {
-		postgresCall("fence(" + postgresName + ", {token}, {backend})"),
+		postgresCall("fence("+postgresName+", {token}, {backend})") + postgresServes,
 		postgresCall("require_fence("+postgresName+")") + probe,
 	},
 	MySQL: {
@@ -140,7 +163,7 @@ var fenceSQL = templates{
 		mysqlRead("CASE WHEN (SELECT engine FROM information_schema.tables " +
 			"WHERE table_schema = DATABASE() AND table_name = 'pawl_fence') " +
 			"IN ('MyISAM', 'Aria', 'MEMORY') THEN " + mysqlReadFail("wrong_table") +
-			" WHEN MAX(token) = {token} THEN {token} ELSE " + mysqlReadFail("old_snapshot") + " END"),
+			" WHEN " + mysqlServes + " AND MAX(token) = {token} THEN {token} ELSE " + mysqlReadFail("old_snapshot") + " END"),
 	},
 	SQLite: {
 		sqliteUpsert("(SELECT " + sqlCheck(sqliteFail, sqliteIsIntact, "token", "backend") +
@@ -150,13 +173,13 @@ var fenceSQL = templates{
 
 var sealSQL = templates{
 	PostgreSQL: {
-		postgresCall("seal(" + postgresName + ", {token}, {backend}, {strict})"),
+		postgresCall("seal("+postgresName+", {token}, {backend}, {strict})") + postgresServes,
 		postgresCall("require_commit()") + probe,
 	},
 	MySQL: {
 		"INSERT INTO pawl_fence (pawl_fence.name, pawl_fence.token, pawl_fence.backend, pawl_fence.used_at) " +
 			"VALUES (X'{name}', {token}, {backend}, CASE WHEN name = X'{name}' AND token = {token} " +
-			"THEN UNIX_TIMESTAMP() ELSE " + mysqlFail("wrong_table") + " END) " +
+			"AND " + mysqlServes + " THEN UNIX_TIMESTAMP() ELSE " + mysqlFail("wrong_table") + " END) " +
 			"ON DUPLICATE KEY UPDATE used_at = UNIX_TIMESTAMP(), " +
 			"token = " + sqlSeal(mysqlFail, "name = X'{name}' AND token IS NOT NULL") + ", " + setBackend,
 		"SET TRANSACTION READ WRITE" + probe,
@@ -266,7 +289,9 @@ const (
 	wrongTable = "the table pawl_fence has the wrong columns, key or engine; create it with pawl's " +
 		"install function, and keep schema tools away from it"
 	notInstalled = "the database has no pawl fence; call pawl's install function once"
-	otherSlot    = "the script's keys and the lock's name are in different hash slots; give them " +
+	outdated     = "the schema is older than this version of pawl; to upgrade it, run pawl init URL, " +
+		"or call your binding's install"
+	otherSlot = "the script's keys and the lock's name are in different hash slots; give them " +
 		"the same hash tag, such as {7}"
 )
 
@@ -283,6 +308,9 @@ var refusals = []struct {
 	{"pawl: unsealed token ", ErrInvalid, ""},
 	{"pawl: fence denied ", ErrDenied, ""},
 	{"pawl: open transaction", ErrInvalid, openTransaction},
+	{"pawl: schema revision ", ErrUnsafe, ""},
+	{"pawl_outdated_client", ErrUnsafe, "the schema no longer serves this version of pawl; upgrade pawl"},
+	{"pawl_outdated_schema", ErrUnsafe, outdated},
 	{"pawl_stale_token", ErrStaleToken,
 		"stale token: a later holder of the lock has raised the fence, so roll back; " + advance},
 	{"pawl_other_backend", ErrStaleToken,
@@ -304,6 +332,9 @@ var refusals = []struct {
 	{"pawl_fence' doesn't exist", ErrUnsafe, notInstalled},
 	{`Table "PAWL_FENCE" not found`, ErrUnsafe, notInstalled},
 	{"no such table: pawl_fence", ErrUnsafe, notInstalled},
+	{"pawl.require_revision(integer)", ErrUnsafe, outdated},
+	{"pawl_schema' doesn't exist", ErrUnsafe, outdated},
+	{"no such table: pawl_schema", ErrUnsafe, outdated},
 	{"hash to the same slot", ErrInvalid, otherSlot},
 	{"map to the same key slot", ErrInvalid, otherSlot},
 }

@@ -9,7 +9,8 @@
 static const char usage[] =
     "pawl init [URL] [--print] [--grant ROLE] [--revoke ROLE] [--floor N]\n"
     "\n"
-    "Initializes a service for locks. It is safe to repeat. Only three backends need it:\n"
+    "Initializes a service for locks, or upgrades its schema and keeps the data. It is safe to\n"
+    "repeat. Only three backends need it:\n"
     "\n"
     "  postgresql:  installs the schema `pawl`, and sets its privileges\n"
     "  mysql:       creates the tables for leases, periods and fences\n"

@@ -165,7 +165,7 @@ fails() {
     sql "CREATE DATABASE least; CREATE USER owner IDENTIFIED BY 'secret', app IDENTIFIED BY 'secret';
          GRANT CREATE, $rights ON least.* TO owner"
     pawl init "mysql://owner:secret@$at/least"
-    sql "$(printf "GRANT $rights ON least.pawl_%s TO app;" lease period fence)"
+    sql "$(printf "GRANT $rights ON least.pawl_%s TO app;" lease period fence schema)"
 
     url=mysql://app:secret@$at/least
     pawl init "$url"

@@ -59,7 +59,7 @@ create_hostile_schema() {
     sql "$owner" "CREATE SEQUENCE public.calls; CREATE SCHEMA pawl;
         CREATE FUNCTION pawl.trap() RETURNS trigger LANGUAGE plpgsql
             AS 'BEGIN PERFORM nextval(''public.calls''); RETURN NEW; END';
-        CREATE VIEW pawl.meta AS SELECT least(nextval('public.calls') + 5, 5)::int AS layout;
+        CREATE VIEW pawl.meta AS SELECT least(nextval('public.calls') + 5, 5)::int AS revision;
         CREATE VIEW pawl.token AS SELECT nextval('public.calls') AS last_value;
         CREATE FUNCTION pawl.admit(bigint) RETURNS bigint LANGUAGE sql AS 'TABLE pawl.token';
         CREATE FUNCTION pawl.advance(bigint) RETURNS bigint LANGUAGE sql AS 'TABLE pawl.token';
@@ -96,7 +96,7 @@ refuses() { # TEXT ARGUMENT...
         AND relkind IN ('r', 'v') AND has_table_privilege(oid, 'SELECT')")" = "held_leases meta" ]
     [ "$(sql "$app" "SELECT string_agg(proname, ' ' ORDER BY proname) FROM pg_proc
         WHERE pronamespace = 'pawl'::regnamespace AND prosecdef AND prorettype <> 'trigger'::regtype
-        AND has_function_privilege(oid, 'EXECUTE')")" = "admit check_at_commit find_lease has_fence" ]
+        AND has_function_privilege(oid, 'EXECUTE')")" = "admit check_at_commit find_lease has_fence require_revision" ]
 
     pawl init "$owner" --grant app
     pawl run -u "$app" --seal "$app" l true
@@ -212,7 +212,7 @@ refuses() { # TEXT ARGUMENT...
     sql "$owner" "SELECT format('SELECT pawl.%I(%s)', proname,
             (SELECT string_agg('NULL::' || t::regtype, ', ') FROM unnest(proargtypes) t))
         FROM pg_proc WHERE pronamespace = 'pawl'::regnamespace AND prosecdef
-        AND prorettype <> 'trigger'::regtype AND proname NOT IN ('admit', 'check_at_commit', 'find_lease', 'has_fence')" >calls
+        AND prorettype <> 'trigger'::regtype AND proname NOT IN ('admit', 'check_at_commit', 'find_lease', 'has_fence', 'require_revision')" >calls
     [ -s calls ]
     while read -r call; do fails_with "leases are disabled" "$stranger" "$call"; done <calls
 }

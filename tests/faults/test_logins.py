@@ -98,7 +98,7 @@ def start_with_tls(backend, directory):
     make_certificate("ca")
     certificate, key = make_certificate("server", authority="ca")
     if backend == "mysql":
-        proxy = Proxy(MySQL(f"--ssl-cert={certificate}", f"--ssl-key={key}"))
+        proxy = Proxy(MySQL(f"--ssl-cert={certificate}", f"--ssl-key={key}").init())
         return proxy, f"{proxy.url}?ssl-mode=required"
     if backend == "postgresql":
         server = PostgreSQL().init()

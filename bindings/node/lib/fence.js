@@ -227,12 +227,13 @@ function sqlStore(dialect, run) {
 // These errors are not classified. They can quote the script, which contains the refusals' texts.
 function install(dialect, run) {
   function* steps() {
+    const statements = native.installSql(dialect);
     try {
-      for (const statement of native.installSql(dialect)) yield statement;
+      for (const statement of statements) yield statement;
     } catch (error) {
       // MySQL needs the privilege even if the tables exist.
       if (!messages(unwrap(error)).includes('CREATE command denied')) throw error;
-      const probe = 'DO (SELECT 1 FROM pawl_lease, pawl_period, pawl_fence LIMIT 0)';
+      const probe = statements.find((statement) => statement.endsWith(PROBE));
       if (yield* failsWith(probe, '')) throw error;
     }
   }

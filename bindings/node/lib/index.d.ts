@@ -411,8 +411,8 @@ export function sqlStore<T>(dialect: 'sqlite', run: (statement: string) => T): S
 export function sqlStore(dialect: Dialect, run: Run): Store<Promise<void>>;
 
 /**
- * Creates what fences and locks need. Any role that may use both can repeat it. On MySQL, it
- * commits an open transaction.
+ * Creates or upgrades what fences and locks need. A newer schema is not changed. Once the schema is
+ * current, any role that may use both can repeat it. On MySQL, it commits an open transaction.
  */
 export function install<T>(dialect: 'sqlite', run: (statement: string) => T): Done<T>;
 export function install(dialect: Dialect, run: Run): Promise<void>;

@@ -1,6 +1,5 @@
-/* Fences (fence/sql.h) and the record of once per period. The fences need only the table
- * pawl_fence, so they work in a database without pawl's other tables. No transaction stays open, so
- * a paused client blocks nobody. FOR UPDATE keeps a proxy from asking a replica. */
+/* Fences (fence/sql.h) and the record of once per period. No transaction stays open, so a
+ * paused client blocks nobody. FOR UPDATE keeps a proxy from asking a replica. */
 #include "backends/mysql/sql.h"
 #include "fence/sql.h"
 

@@ -8,6 +8,7 @@ mysql_module = shared_module(
   'lease.c',
   'library.c',
   'module.c',
+  'schema.c',
   'session.c',
   dependencies: mysql_deps,
   kwargs: module_options,

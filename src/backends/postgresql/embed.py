@@ -12,7 +12,7 @@ import textwrap
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-SHARED = "backend.h", "base/holder_info.h", "base/token.h", "blocking/blocking.h"
+SHARED = "backend.h", "base/holder_info.h", "base/revision.h", "base/token.h", "blocking/blocking.h"
 HEADERS = [HERE / "constants.h", *(HERE.parents[1] / name for name in SHARED)]
 SOURCE = "".join(header.read_text() for header in HEADERS)
 MACROS = dict(re.findall(r"^#define (\w+) +(.+?) *(?:/\*.*)?$", SOURCE, flags=re.M))

@@ -1,4 +1,4 @@
-/* Checks the owner and the layout of the schema before a connection uses it. */
+/* Checks the owner and the revision of the schema before a connection uses it. */
 #include "backends/postgresql/errors.h"
 #include "backends/postgresql/postgresql.h"
 #include "os/clock.h"

@@ -87,7 +87,7 @@ __typeof__(sql_run) __wrap_sql_run __attribute__((format(printf, 4, 5)));
 __typeof__(sql_run_prepared) __wrap_sql_run_prepared;
 __typeof__(sql_next_row) __wrap_sql_next_row;
 __typeof__(sql_is_closed) __wrap_sql_is_closed;
-__typeof__(sql_connect) __wrap_sql_connect;
+__typeof__(sql_connect) __wrap_sql_connect, __wrap_sql_connect_to_schema;
 __typeof__(sql_disconnect) __wrap_sql_disconnect;
 
 enum op_result __wrap_sql_run(struct blocking_session *session, struct deadline deadline,
@@ -146,6 +146,12 @@ enum op_result __wrap_sql_connect(struct blocking_config *config, struct deadlin
                                             .row_wait = ROW_WAIT_SHORT};
     *ret = &the_session;
     return OP_OK;
+}
+
+enum op_result __wrap_sql_connect_to_schema(struct blocking_config *config,
+                                            struct deadline deadline, struct blocking_session **ret,
+                                            pawl_error *error) {
+    return __wrap_sql_connect(config, deadline, ret, error);
 }
 
 void __wrap_sql_disconnect(struct blocking_session *session, enum close_mode mode) {

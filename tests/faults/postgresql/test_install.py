@@ -1,10 +1,10 @@
-"""`pawl init`, the layout number and the privileges of ordinary roles."""
+"""`pawl init`, and the privileges of ordinary roles."""
 
 import itertools
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from faults.postgresql.common import LAST_TOKEN, Database, connect_fails, raises
+from faults.postgresql.common import Database, raises
 from harness.command import pawl
 from harness.libpawl import FOREVER, Busy, Client, Denied, Unsafe
 from harness.process import scope
@@ -17,7 +17,7 @@ SCHEMA = """SELECT string_agg(line, E'\\n' ORDER BY line) FROM (
     UNION ALL SELECT format('%s %s %s', oid, relname, relacl)
         FROM pg_class WHERE relnamespace = 'pawl'::regnamespace
     UNION ALL SELECT nspacl::text FROM pg_namespace WHERE nspname = 'pawl'
-    UNION ALL SELECT concat_ws(' ', layout, token.last_value, since.last_value, server.last_value)
+    UNION ALL SELECT concat_ws(' ', revision, token.last_value, since.last_value, server.last_value)
         FROM pawl.meta, pawl.token, pawl.since, pawl.server) AS description(line)"""
 
 
@@ -57,25 +57,6 @@ def test_init_script_does_not_end_the_transaction_of_a_migration_tool(bare):
     Client(bare.url).connect()
 
 
-# Guarantees: pg-21
-def test_another_layout_is_refused_and_the_advice_keeps_tokens_rising(db):
-    client, advice = Client(db.url), "pawl token advance URL --to N"
-    layout = db("SELECT layout FROM pawl.meta")
-    last = db("SELECT pawl.advance(pawl.clock_us() + 3600000000)")
-    for other in layout - 1, layout + 1:
-        before = db(f"UPDATE pawl.meta SET layout = {other}; {SCHEMA}")
-        with raises(Unsafe, advice):
-            client.init()
-        connect_fails(db.url, Unsafe, advice)
-        assert db(SCHEMA) == before
-
-    noted = db(LAST_TOKEN)
-    db("DROP SCHEMA pawl CASCADE")
-    client.init()
-    client.advance_tokens(noted)
-    assert db("BEGIN; SELECT pawl.lock('n')") > last
-
-
 # Guarantees: pg-22
 def test_lock_users_cannot_alter_the_counter_or_schema(bare):
     bare(f"GRANT CREATE ON DATABASE {bare.name} TO owner")
@@ -93,7 +74,7 @@ def test_lock_users_cannot_alter_the_counter_or_schema(bare):
         "SELECT setval('pawl.token', 1)",
         "SELECT setval('pawl.server', 0)",
         "ALTER SEQUENCE pawl.token RESTART",
-        "UPDATE pawl.meta SET layout = 1",
+        "UPDATE pawl.meta SET revision = 1",
         "DROP SCHEMA pawl CASCADE",
         "CREATE TABLE pawl.mine ()",
         "CREATE OR REPLACE FUNCTION pawl.clock_us() RETURNS int8 LANGUAGE sql AS 'SELECT 1::int8'",

@@ -123,7 +123,9 @@ async def fence_async(db: Store, lock: GrantLike) -> None:
 
 
 def install(db: Store) -> None:
-    """Create what fences and locks need in a database. Any role that may use both can repeat this.
+    """Create or upgrade what fences and locks need in a database. A newer schema is not changed.
+
+    Once the schema is current, any role that may use both can repeat this call.
 
     `db` is as for `fence`, or a SQLAlchemy engine. This call commits, unless a transaction is
     already open. MySQL commits that transaction too.
@@ -283,15 +285,16 @@ async def _install(link: Link) -> None:
         else:
             await run_and_commit(link, statement)
 
+    statements = install_sql(link.dialect)
     try:
-        for statement in install_sql(link.dialect):
+        for statement in statements:
             await run(statement)
     except Exception as error:
         # MySQL needs the privilege even if the tables exist.
         if "CREATE command denied" not in str(error):
             raise
         with suppress(Exception):
-            return await run("DO (SELECT 1 FROM pawl_lease, pawl_period, pawl_fence LIMIT 0)")
+            return await run(next(each for each in statements if each.endswith(_PROBE)))
         raise
 
 

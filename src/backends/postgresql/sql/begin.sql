@@ -1,12 +1,16 @@
--- Installs the schema pawl (PostgreSQL 12 or newer, no extensions).
+-- Installs revision @POSTGRESQL_REVISION@ of the schema pawl (PostgreSQL 12 or newer, no extensions).
+-- It upgrades an older revision and keeps the data. It does not change a newer revision.
 -- Run it as the role that owns the schema, or is to own it. The owner can repeat it to repair the
 -- schema. For another role that may use fences, it does nothing if the schema is current.
+-- An upgrade can lock pawl's tables, so give it a transaction of its own.
 --
 -- The script is a single statement, so nothing runs after a failed check, even in a client that
 -- continues after errors.
 DO $pawl_script$
 DECLARE
   caller_search_path pg_catalog.text := pg_catalog.current_setting('search_path');
+  caller_lock_timeout pg_catalog.text := pg_catalog.current_setting('lock_timeout');
+  advice pg_catalog.text;
 BEGIN
 
 -- Another role could put a type or function of its own on the caller's search path, so the script
@@ -19,14 +23,17 @@ IF current_setting('server_version_num')::integer < 120000 THEN
     current_setting('server_version') USING ERRCODE = 'feature_not_supported';
 END IF;
 
+BEGIN
 DO $pawl_install$
 DECLARE
-  layout_comment pg_catalog.text := concat('pawl, layout ', @SCHEMA_LAYOUT@);
-  installed_layout integer;
+  installed_revision integer;
   schema_id pg_catalog.oid;
   schema_owner pg_catalog.regrole;
   schema_is_new boolean;
   existing_objects pg_catalog.oid[];
+  own_table regclass;
+  fence_roles regrole[];
+  blockers text[];
 BEGIN
 
 PERFORM set_config('client_min_messages', 'warning', true);
@@ -36,7 +43,6 @@ DECLARE
   installer name := current_user;
   is_owner boolean;
   has_snapshot boolean := current_setting('transaction_isolation') NOT LIKE 'read%';
-  own_table regclass;
 BEGIN
   SELECT oid, nspowner INTO schema_id, schema_owner FROM pg_namespace WHERE nspname = 'pawl';
   schema_is_new := NOT FOUND;
@@ -56,8 +62,11 @@ BEGIN
 
   -- A caller that cannot repair the schema is done if the schema is current and it may use fences.
   -- This reads only system catalogs, because the schema's own objects could run its owner's code.
+  -- That is why the schema's comment repeats the revision.
   -- If PUBLIC may use fences, a restore has lost the privileges, and the schema needs a repair.
-  IF (has_snapshot OR NOT is_owner) AND obj_description(schema_id, 'pg_namespace') = layout_comment
+  installed_revision := substring(obj_description(schema_id, 'pg_namespace')
+                                  FROM '^pawl, revision ([0-9]+)');
+  IF (has_snapshot OR NOT is_owner) AND installed_revision >= @POSTGRESQL_REVISION@
       AND EXISTS (SELECT FROM pg_proc WHERE pronamespace = schema_id AND proname = 'fence_step'
                     AND has_function_privilege(oid, 'EXECUTE')
                     AND NOT has_function_privilege('public', oid, 'EXECUTE')) THEN
@@ -79,33 +88,45 @@ BEGIN
   ELSIF NOT is_owner THEN
     RAISE EXCEPTION 'pawl: schema pawl is owned by role %, not by %', schema_owner, installer
       USING ERRCODE = @SQLSTATE_UNTRUSTED_SCHEMA@,
-        HINT = 'Connect as its owner. If you do not trust that role, drop or rename the schema.';
+        HINT = 'Only its owner can install or upgrade it. If you do not trust that role, rename '
+          'the schema.';
   ELSIF has_snapshot THEN
     -- ownership.sql looks for other roles' triggers. It would miss one that was created after the
     -- transaction's snapshot, although that trigger would still fire.
     RAISE EXCEPTION 'pawl: installing into an existing schema requires READ COMMITTED'
       USING ERRCODE = @SQLSTATE_WRONG_ISOLATION@, HINT = 'Use BEGIN ISOLATION LEVEL READ COMMITTED.';
   END IF;
-
-  -- Blocks CREATE TRIGGER between the following checks and the commit. It does not block writers.
-  FOR own_table IN SELECT oid FROM pg_class
-                   WHERE relnamespace = schema_id AND relkind = 'r' AND relowner = schema_owner LOOP
-    EXECUTE format('LOCK TABLE ONLY %s IN ROW EXCLUSIVE MODE', own_table);
-  END LOOP;
 END;
+
+existing_objects := ARRAY(SELECT objid FROM pg_depend
+                          WHERE refclassid = 'pg_namespace'::regclass AND refobjid = schema_id);
+
+-- The rest of the script is one attempt. If a table is in use, end.sql starts another.
+PERFORM set_config('lock_timeout', @INSTALL_LOCK_TIMEOUT@, true);
+FOR attempt IN 1..@INSTALL_ATTEMPTS@ LOOP
+BEGIN
+
+-- Blocks CREATE TRIGGER between the following checks and the commit. It does not block writers.
+FOR own_table IN SELECT oid FROM pg_class
+                 WHERE relnamespace = schema_id AND relkind = 'r' AND relowner = schema_owner LOOP
+  EXECUTE format('LOCK TABLE ONLY %s IN ROW EXCLUSIVE MODE', own_table);
+END LOOP;
 
 IF NOT schema_is_new THEN
   -- include ownership.sql
 END IF;
 
-existing_objects := ARRAY(SELECT objid FROM pg_depend
-                          WHERE refclassid = 'pg_namespace'::regclass AND refobjid = schema_id);
+IF EXISTS (SELECT FROM pg_attribute
+           WHERE attrelid = to_regclass('pawl.meta') AND attname = 'revision') THEN
+  installed_revision := coalesce((SELECT revision FROM pawl.meta), installed_revision);
+ELSIF to_regclass('pawl.meta') IS NOT NULL THEN
+  installed_revision := 1;
+END IF;
 
-CREATE TABLE IF NOT EXISTS pawl.meta (
-  one boolean PRIMARY KEY DEFAULT true CHECK (one),
-  layout integer NOT NULL, -- see layout.sql
-  installation text -- see privileges.sql
-);
+IF installed_revision > @POSTGRESQL_REVISION@ THEN
+  RETURN;
+END IF;
 
-SELECT layout INTO installed_layout FROM pawl.meta;
--- include layout.sql
+-- The roles of pawl.grant_fence(), for privileges.sql.
+fence_roles := ARRAY(SELECT grantee FROM pg_proc, aclexplode(proacl)
+                     WHERE pronamespace = schema_id AND proname = 'fence_step' AND grantee <> 0);

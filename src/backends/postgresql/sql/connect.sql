@@ -2,14 +2,13 @@
 -- any function at any time, so an administrator must not call those of a less privileged role.
 -- Input: expected_owner, the URL's parameter schema-owner, or ''.
 DECLARE
-  installed_layout integer;
   schema_id oid;
   schema_owner regrole;
 BEGIN
   SELECT oid, nspowner INTO schema_id, schema_owner FROM pg_namespace WHERE nspname = 'pawl';
   IF NOT FOUND THEN
     RAISE EXCEPTION 'pawl: database "%" is not initialised for pawl', current_database()
-      USING ERRCODE = @SQLSTATE_WRONG_LAYOUT@,
+      USING ERRCODE = @SQLSTATE_WRONG_REVISION@,
         HINT = 'Run pawl init URL, or call your binding''s install.';
   END IF;
 
@@ -38,15 +37,15 @@ BEGIN
     -- include ownership.sql
   END IF;
 
-  IF to_regclass('pawl.meta') IS NOT NULL THEN
-    SELECT layout INTO installed_layout FROM pawl.meta;
-  END IF;
-
-  IF installed_layout IS NULL THEN
+  IF to_regclass('pawl.meta') IS NULL THEN
     RAISE EXCEPTION 'pawl: database "%" is not initialised for pawl', current_database()
-      USING ERRCODE = @SQLSTATE_WRONG_LAYOUT@,
+      USING ERRCODE = @SQLSTATE_WRONG_REVISION@,
         HINT = 'Run pawl init URL, or call your binding''s install.';
+  ELSIF to_regprocedure('pawl.require_revision(integer)') IS NULL THEN
+    RAISE EXCEPTION 'pawl: schema revision 1 is older than revision @POSTGRESQL_REVISION@ of this client; to upgrade '
+      'it, run pawl init URL, or call your binding''s install'
+      USING ERRCODE = @SQLSTATE_WRONG_REVISION@;
   END IF;
 
-  -- include layout.sql
+  PERFORM pawl.require_revision(@POSTGRESQL_REVISION@);
 END;

@@ -141,18 +141,21 @@ public final class Fences {
   }
 
   /**
-   * Creates what fences and locks need. Any role that may use both can repeat it. On MySQL and H2,
-   * it commits an open transaction.
+   * Creates or upgrades what fences and locks need. A newer schema is not changed. Once the schema
+   * is current, any role that may use both can repeat it. On MySQL and H2, it commits an open
+   * transaction.
    */
   public static void install(Connection db) throws SQLException {
     // Errors are not classified. They can quote the script, which contains the refusals' texts.
+    var statements = installStatements(dialect(db));
     try {
-      for (String statement : installStatements(dialect(db))) execute(statement, db);
+      for (String statement : statements) execute(statement, db);
     } catch (SQLException error) {
       // MySQL needs the privilege even if the tables exist.
-      boolean isDenied = messages(causes(error)).contains("CREATE command denied");
-      String probe = "DO (SELECT 1 FROM pawl_lease, pawl_period, pawl_fence LIMIT 0)";
-      if (!isDenied || fails(probe, db)) throw error;
+      if (!messages(causes(error)).contains("CREATE command denied")) throw error;
+      for (String statement : statements) {
+        if (statement.endsWith(PROBE) && fails(statement, db)) throw error;
+      }
     }
   }
 

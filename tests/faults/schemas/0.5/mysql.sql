@@ -1,0 +1,24 @@
+CREATE TABLE IF NOT EXISTS pawl_lease (
+  name VARBINARY(512) PRIMARY KEY,
+  token BIGINT NOT NULL,
+  holder VARBINARY(512) NOT NULL,
+  owner VARBINARY(64) NOT NULL,
+  expires DATETIME(6) NOT NULL,
+  waiter VARBINARY(64),
+  waiter_since BIGINT
+) ENGINE = InnoDB;
+CREATE TABLE IF NOT EXISTS pawl_period (
+  name VARBINARY(512) NOT NULL,
+  seconds INT NOT NULL,
+  token BIGINT NOT NULL,
+  record VARBINARY(255) NOT NULL,
+  expires BIGINT NOT NULL,
+  PRIMARY KEY (name, seconds),
+  INDEX (expires)
+) ENGINE = InnoDB;
+CREATE TABLE IF NOT EXISTS pawl_fence (
+  name VARBINARY(512) NOT NULL PRIMARY KEY,
+  token BIGINT NOT NULL,
+  backend VARCHAR(31),
+  used_at BIGINT
+) ENGINE = InnoDB;
