@@ -99,7 +99,7 @@ typedef int pawl_finding_fn(const pawl_finding *finding, void *data);
 
 /* Checks whether the service is configured safely (see pawl-doctor(1)). Calls `fn` with `data` for
  * each finding, including passed checks. Acquires and releases a test lock, and needs no extra
- * permissions. Each of its several requests may take `wait_ms`. Thread-safe.
+ * permissions. Each of its several requests may take `wait_ms` (default 10 s). Thread-safe.
  *
  * Returns PAWL_OK if the checks ran, even if they found problems. */
 int pawl_doctor(pawl_client *client, int64_t wait_ms, pawl_finding_fn *fn, void *data,
@@ -107,7 +107,7 @@ int pawl_doctor(pawl_client *client, int64_t wait_ms, pawl_finding_fn *fn, void 
 
 /* Initializes a PostgreSQL or Redlock service within `wait_ms` (see pawl-init(1)). Repeating it is
  * safe. On success, error->message may contain a warning, such as a list of nodes that cannot vote
- * yet. Thread-safe.
+ * yet. The default of `wait_ms` is 30 s. Thread-safe.
  *
  * Errors: PAWL_EUNSUPPORTED if the backend needs no initialization, and PAWL_EUNSAFE if its
  * server is unsupported. */
@@ -161,7 +161,9 @@ typedef struct pawl_store pawl_store;
 /* Returns whether pawl_store_open takes `text` for a URL, and not for the path of a directory. */
 bool pawl_store_is_url(const char *text);
 
-/* Uses only the password callback of `options`, and does no I/O. `wait_ms` limits each request. */
+/* Uses only the password callback of `options`, and does no I/O. `wait_ms` limits each request,
+ * including its connection. With 0, a connection has the time that pawl_connect allows the first
+ * one, and a request has 10 s, or 60 s in a prune. */
 int pawl_store_open(const char *text, const pawl_options *options, int64_t wait_ms,
                     pawl_store **ret, pawl_error *error);
 

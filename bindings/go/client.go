@@ -105,7 +105,8 @@ func (config Config) Open(url string) (*Client, error) {
 func Open(url string) (*Client, error) { return Config{}.Open(url) }
 
 // Connect checks that the service replies. It is optional, because other calls connect on
-// demand. If ctx has no deadline, the timeout is 5 s.
+// demand. If ctx has no deadline, the timeout is 5 s, plus the time for a slow connection: the
+// URL's connect_timeout, or 20 s for the first one.
 func (c *Client) Connect(ctx context.Context) error {
 	return c.request(ctx, func(handle *C.pawl_client, waitMs C.int64_t) error {
 		return call(func(e *C.pawl_error) C.int { return C.pawl_connect(handle, waitMs, e) })

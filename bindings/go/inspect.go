@@ -25,7 +25,7 @@ import (
 )
 
 // Inspect lists the holders and waiters of the lock name, or of all locks if name is empty. If ctx
-// has no deadline, the timeout is 5 s.
+// has no deadline, the timeout is that of [Client.Connect].
 //
 // With file:, the list omits flock(1), and other users of a path.
 func (c *Client) Inspect(ctx context.Context, name string) ([]Entry, error) {

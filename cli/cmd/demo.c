@@ -79,7 +79,7 @@ static int acquire_lock(struct worker *worker, const struct task *task, struct r
 
     /* Connect first, so that a wrong address is noticed early. The acquire can then wait, which
      * lets it retry when a busy machine exceeds the short TTL. */
-    if (!code) code = pawl_connect(worker->client, DEFAULT_TIMEOUT_MS, error);
+    if (!code) code = pawl_connect(worker->client, 0, error);
     if (code) return code;
 
     pawl_backend_info backend = PAWL_BACKEND_INFO_INIT;
@@ -236,7 +236,7 @@ static int show_balance(const struct demo *demo, int *ret_balance) {
 
     pawl_error error = PAWL_ERROR_INIT;
     pawl_store *store = NULL;
-    int code = open_store(demo->directory, "demo", STORE_TIMEOUT_MS, &store);
+    int code = open_store(demo->directory, "demo", 0, &store);
     if (!code && pawl_store_list(store, ACCOUNT, print_writer, NULL, &error))
         code = log_pawl_error("demo", &error);
     pawl_store_close(store);

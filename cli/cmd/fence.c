@@ -281,7 +281,7 @@ static int cmd_show(int argc, char **argv) {
                  "Exit: 0 done; 1 LOCK has no fence; 119 a fence is damaged;\n"
                  "120 unreachable; 125 failed.\n",
         .common = COMMON_JSON,
-        .default_timeout_ms = STORE_TIMEOUT_MS,
+        .has_timeout = true,
         .interleaved = true,
         .min_operands = 1,
         .max_operands = 2,
@@ -334,7 +334,7 @@ static int cmd_reset(int argc, char **argv) {
                  "124 writers kept the fence busy; 125 failed.\n",
         .options = options,
         .common = COMMON_JSON,
-        .default_timeout_ms = STORE_TIMEOUT_MS,
+        .has_timeout = true,
         .interleaved = true,
         SUBCOMMAND_OPERANDS(2, "STORE LOCK"),
     };
@@ -451,7 +451,7 @@ static int cmd_prune(int argc, char **argv) {
             "125 failed.\n",
         .options = options,
         .common = COMMON_URL | COMMON_JSON,
-        .default_timeout_ms = 60000,
+        .has_timeout = true,
         .interleaved = true,
         SUBCOMMAND_OPERANDS(1, "STORE"),
     };

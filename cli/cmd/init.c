@@ -123,7 +123,7 @@ int cmd_init(int argc, char **argv) {
         .usage = usage,
         .options = options,
         .common = COMMON_URL,
-        .default_timeout_ms = 30000,
+        .has_timeout = true,
         .interleaved = true,
         .max_operands = 1,
         .url_operand = 1,

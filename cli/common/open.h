@@ -28,8 +28,6 @@ int release_ticket(pawl_client *client, const char *name, const char *ticket);
  * the name is read from /proc. */
 void describe_process(pid_t pid, const char *command, char *ret, size_t size);
 
-enum { STORE_TIMEOUT_MS = 10000 };
-
 /* Opens a directory, a URL or an @profile, without any I/O on the store. */
 int open_store(const char *argument, const char *name, int64_t wait_ms, pawl_store **ret);
 

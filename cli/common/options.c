@@ -378,8 +378,7 @@ int parse_options(const struct subcommand *subcommand, int argc, char **argv,
     if (subcommand->common & COMMON_URL) add_option(&parser, &url);
     if (subcommand->common & COMMON_LOCK) add_options(&parser, lock);
     if (subcommand->common & COMMON_JSON) add_option(&parser, &json);
-    if (subcommand->default_timeout_ms) add_option(&parser, &timeout);
-    common->timeout_ms = subcommand->default_timeout_ms;
+    if (subcommand->has_timeout) add_option(&parser, &timeout);
 
     int operands = 0;
     int code = scan_arguments(&parser, argc, argv, &operands);

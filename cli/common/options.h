@@ -47,7 +47,7 @@ struct common_options {
     bool url_is_explicit;         /* the URL or profile was given on the command line */
     const char *label;            /* may be NULL */
     int64_t ttl_ms;
-    int64_t timeout_ms; /* see default_timeout_ms */
+    int64_t timeout_ms; /* see has_timeout; 0 selects the library's default */
     bool json;
 
     /* Both are false unless --for or the configuration states a purpose. */
@@ -61,7 +61,7 @@ struct subcommand {
     const char *usage;                 /* the --help text, with a final newline */
     const struct option_spec *options; /* NULL, or an array that ends with a zeroed entry */
     unsigned common;                   /* COMMON_* flags */
-    int64_t default_timeout_ms;        /* if set, -w is accepted as the timeout for requests */
+    bool has_timeout;                  /* -w is accepted as the timeout for requests */
     bool interleaved;                  /* options may follow operands */
     int min_operands;
     int max_operands;     /* negative for no limit */
@@ -73,8 +73,7 @@ enum { PARSE_CONTINUE = -1, DEFAULT_TIMEOUT_MS = 5000 };
 
 /* The fields of a subcommand that sends requests to a service and prints the result. */
 #define SUBCOMMAND_QUERY                                                                           \
-    .common = COMMON_URL | COMMON_JSON, .default_timeout_ms = DEFAULT_TIMEOUT_MS,                  \
-    .interleaved = true
+    .common = COMMON_URL | COMMON_JSON, .has_timeout = true, .interleaved = true
 
 /* The fields of a subcommand that takes exactly `count` operands. */
 #define SUBCOMMAND_OPERANDS(count, names)                                                          \

@@ -44,7 +44,7 @@ int seal_open(const struct option_list *stores, const char *name, const char *lo
     int code = 0;
     seal->n_stores = stores->count;
     for (int i = 0; !code && i < stores->count; i++)
-        code = open_store(stores->values[i], name, STORE_TIMEOUT_MS, &seal->stores[i]);
+        code = open_store(stores->values[i], name, 0, &seal->stores[i]);
 
     if (code)
         seal_close(seal);

@@ -24,7 +24,6 @@
 #include <unistd.h>
 
 enum {
-    PERIOD_CHECK_TIMEOUT_MS = 5000,
     PERIOD_COMMIT_TIMEOUT_MS = 15000, /* longer, because a failure makes the job run again */
     MIN_RELEASE_TIMEOUT_MS = 2000,
     MAX_RELEASE_TIMEOUT_MS = 10000,
@@ -261,12 +260,9 @@ static bool check_period(struct supervisor *self) {
 
     pawl_error error = PAWL_ERROR_INIT;
     int done = 0;
-    int code = self->run->options.rerun
-                   ? pawl_once_clear(self->lock, &result->period, PERIOD_CHECK_TIMEOUT_MS, &error)
-                   : PAWL_OK;
-    if (!code)
-        code = pawl_once_check_schedule(self->lock, &result->period, PERIOD_CHECK_TIMEOUT_MS, &done,
-                                        &error);
+    int code = self->run->options.rerun ? pawl_once_clear(self->lock, &result->period, 0, &error)
+                                        : PAWL_OK;
+    if (!code) code = pawl_once_check_schedule(self->lock, &result->period, 0, &done, &error);
     if (code) set_not_acquired(self, code, &error);
     if (done) result->outcome = OUTCOME_DONE;
     if (done || code == PAWL_ESKIPPED) grant_record(&self->run->options, self->lock, result);

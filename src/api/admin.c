@@ -62,7 +62,7 @@ PAWL_EXPORT int pawl_break(pawl_client *client, const char *name, unsigned flags
     };
     random_bytes(request.owner, sizeof request.owner);
 
-    struct admin_call call = {.client = client, .deadline = client_deadline(wait_ms)};
+    struct admin_call call = queries_admin_call(client, wait_ms);
     struct break_result revoked = {.token = 0};
     int64_t sent_ns = clock_now_ns();
     enum op_result result;
@@ -133,7 +133,7 @@ static int request_tokens(pawl_client *client, bool advance, uint64_t to, int64_
     const struct admin_ops *ops = queries_admin_ops(client);
     if (!ops->tokens) return unsupported(client, "has no token counter to inspect", error);
 
-    struct admin_call call = {.client = client, .deadline = client_deadline(wait_ms)};
+    struct admin_call call = queries_admin_call(client, wait_ms);
     struct token_info info = {0};
     enum op_result result;
     do { /* advancing twice is harmless, so retries are safe */
@@ -165,6 +165,8 @@ PAWL_EXPORT int pawl_tokens_advance(pawl_client *client, int64_t to, int64_t wai
 
 /* --- initialization --- */
 
+#define INIT_TIMEOUT_MS 30000
+
 static int initialize(pawl_client *client, uint64_t floor, int64_t wait_ms, pawl_error *error) {
     int code = client_enter(client, error);
     if (code) return code;
@@ -172,7 +174,15 @@ static int initialize(pawl_client *client, uint64_t floor, int64_t wait_ms, pawl
     client_leave(client);
     if (closed) return context_closed_error(error);
 
+    /* The backend connects by itself, with a single deadline. So a connect timeout needs a separate
+     * connection. Its other errors may only mean that the service is not initialized yet. */
     pawl_error cause = PAWL_ERROR_INIT;
+    int64_t connect_ms = client->service.caps.connect_timeout_ms;
+    if (wait_ms <= 0 && connect_ms && pawl_connect(client, 0, &cause) == PAWL_EUNREACHABLE)
+        return request_error(&cause, error);
+    if (wait_ms <= 0) wait_ms = INIT_TIMEOUT_MS + connect_ms;
+
+    cause = (pawl_error)PAWL_ERROR_INIT;
     const struct admin_ops *ops = queries_admin_ops(client);
     if (ops->init(client->service.backend, floor, client_deadline(wait_ms), &cause) != OP_OK) {
         /* The caller would take an unsupported server for one that needs no initialization. */

@@ -10,7 +10,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-enum { MAX_SKEW_MS = 1000, TEST_LOCK_TTL_MS = 5000 };
+enum { MAX_SKEW_MS = 1000, TEST_LOCK_TTL_MS = 5000, CHECK_TIMEOUT_MS = 10000 };
 
 struct report {
     pawl_finding_fn *fn;
@@ -57,7 +57,7 @@ static bool check_test_lock(pawl_client *client, int64_t wait_ms, struct report 
     if (client->service.caps.lease_scope == LEASE_SCOPE_LOCK &&
         client->options.ttl_ms > TEST_LOCK_TTL_MS)
         options.ttl_ms = max_i64(TEST_LOCK_TTL_MS, 2 * client->options.margin_ms);
-    options.wait_ms = wait_ms > 0 ? wait_ms : REQUEST_TIMEOUT_MS;
+    options.wait_ms = wait_ms;
 
     pawl_lock *lock;
     int code = pawl_acquire(client, name, &options, &lock, &error);
@@ -152,7 +152,7 @@ static int check_backend(pawl_client *client, int64_t wait_ms, struct report *re
         return PAWL_OK;
     }
 
-    struct admin_call call = {.client = client, .deadline = client_deadline(wait_ms)};
+    struct admin_call call = queries_admin_call(client, wait_ms);
     int code = queries_check_out(&call, error);
     if (code) return code;
 
@@ -167,6 +167,7 @@ PAWL_EXPORT int pawl_doctor(pawl_client *client, int64_t wait_ms, pawl_finding_f
     struct report report = {.fn = fn, .data = data};
     int code = pawl_connect(client, wait_ms, error);
     if (code) return code;
+    if (wait_ms <= 0) wait_ms = CHECK_TIMEOUT_MS;
 
     check_tls(client->service.url, &report);
 

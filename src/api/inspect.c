@@ -207,7 +207,7 @@ static void deliver(struct listing *listing, pawl_entry_fn *fn, void *data) {
 
 static int list_service(struct listing *listing, int64_t wait_ms, pawl_error *error) {
     const struct admin_ops *ops = queries_admin_ops(listing->client);
-    struct admin_call call = {.client = listing->client, .deadline = client_deadline(wait_ms)};
+    struct admin_call call = queries_admin_call(listing->client, wait_ms);
     enum op_result result;
     do {
         int code = queries_check_out(&call, error);

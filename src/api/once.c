@@ -29,8 +29,8 @@ struct once {
     struct period_record own; /* what a commit stores */
     enum once_action action;
     struct period_update update;
-    int64_t deadline_ns;
-    bool checks_schedule; /* see pawl_once_check_schedule */
+    struct admin_call call; /* the template of each request */
+    bool checks_schedule;   /* see pawl_once_check_schedule */
     bool done;
 };
 
@@ -149,11 +149,13 @@ static int evaluate_record(struct once *once, const struct period_record *last, 
 /* Returns PAWL_GSTALE if a later holder has stored its token. */
 static int send_update(struct once *once, pawl_error *error) {
     pawl_client *client = once->lock->client;
-    struct admin_call call = {.client = client, .deadline = {once->deadline_ns, -1}};
+    struct admin_call call = once->call;
     enum op_result result;
     do {
         int code = queries_check_out(&call, error);
         if (code) return code;
+
+        once->call.deadline = call.deadline; /* a slow connect has postponed it */
         result = queries_admin_ops(client)->update_period(call.conn, &once->update, call.deadline,
                                                           &call.error);
     } while (queries_check_in(&call, result));
@@ -176,7 +178,8 @@ static int store(struct once *once, const char *text, pawl_error *error) {
         int code = locate_record(once, error);
         if (!code) code = send_update(once, error);
 
-        bool has_time = clock_after_ms(clock_now_ns(), 2 * RETRY_INTERVAL_MS) < once->deadline_ns;
+        bool has_time =
+            clock_after_ms(clock_now_ns(), 2 * RETRY_INTERVAL_MS) < once->call.deadline.at_ns;
         if (code != PAWL_EUNREACHABLE || !has_time || once->lock->client->service.caps.local)
             return code;
     }
@@ -228,7 +231,7 @@ static int run_once(struct once *once, const pawl_period *period, int64_t wait_m
     if (code) return code;
 
     pawl_error cause = PAWL_ERROR_INIT;
-    once->deadline_ns = client_deadline(wait_ms).at_ns;
+    once->call = queries_admin_call(once->lock->client, wait_ms);
     once->own = describe_start(&once->period);
     code = update_record(once, &cause);
 

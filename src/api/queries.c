@@ -13,16 +13,24 @@ static int await_result(struct query *query, pawl_error *error) {
     return query_result(query, error);
 }
 
+/* Returns request.connect_ms for a `wait_ms` parameter. */
+static int connect_ms_of(const pawl_client *client, int64_t wait_ms) {
+    return wait_ms > 0 ? 0 : service_connect_ms(&client->service.caps);
+}
+
 /* Runs a query to its end. After PAWL_OK, the caller owns *ret unless `ret` is NULL. */
 static int run_query(pawl_client *client, enum query_type type, pawl_lock *lock,
-                     struct deadline deadline, struct query **ret, pawl_error *error) {
+                     struct deadline deadline, int connect_ms, struct query **ret,
+                     pawl_error *error) {
     struct query *query;
     int code = client_enter(client, error);
     if (code) return code;
 
     code = query_start(client, type, lock, deadline.at_ns, &query, error);
     if (code == PAWL_OK) {
+        query->request.connect_ms = connect_ms;
         code = await_result(query, error);
+        if (ret) query_extend(query, clock_now_ns());
         if (code == PAWL_OK && ret)
             *ret = query;
         else
@@ -52,6 +60,7 @@ static int start_async(pawl_client *client, enum query_type type, pawl_lock *loc
     if (!code)
         code = query_start(client, type, lock, client_deadline(wait_ms).at_ns, &query, error);
     if (!code) {
+        query->request.connect_ms = connect_ms_of(client, wait_ms);
         query->is_async = true;
         query->user = user;
     }
@@ -60,7 +69,8 @@ static int start_async(pawl_client *client, enum query_type type, pawl_lock *loc
 }
 
 PAWL_EXPORT int pawl_connect(pawl_client *client, int64_t wait_ms, pawl_error *error) {
-    return run_query(client, QUERY_CONNECT, NULL, client_deadline(wait_ms), NULL, error);
+    return run_query(client, QUERY_CONNECT, NULL, client_deadline(wait_ms),
+                     connect_ms_of(client, wait_ms), NULL, error);
 }
 
 PAWL_EXPORT int pawl_connect_async(pawl_client *client, int64_t wait_ms, void *user,
@@ -80,6 +90,7 @@ PAWL_EXPORT int pawl_scan_slots(pawl_client *client, const char *name, int n_slo
 
     code = query_start_scan(client, name, n_slots, client_deadline(wait_ms).at_ns, &query, error);
     if (code == PAWL_OK) {
+        query->request.connect_ms = connect_ms_of(client, wait_ms);
         code = await_result(query, error);
         for (int slot = 0; slot <= n_slots; slot++)
             ret_held[slot] = code == PAWL_OK && slot_set_has(&query->scan->held, slot);
@@ -90,7 +101,8 @@ PAWL_EXPORT int pawl_scan_slots(pawl_client *client, const char *name, int n_slo
 }
 
 PAWL_EXPORT int pawl_verify(pawl_lock *lock, int64_t wait_ms, pawl_error *error) {
-    return run_query(lock->client, QUERY_VERIFY, lock, client_deadline(wait_ms), NULL, error);
+    return run_query(lock->client, QUERY_VERIFY, lock, client_deadline(wait_ms),
+                     connect_ms_of(lock->client, wait_ms), NULL, error);
 }
 
 PAWL_EXPORT int pawl_verify_async(pawl_lock *lock, int64_t wait_ms, pawl_error *error) {
@@ -111,6 +123,7 @@ PAWL_EXPORT int pawl_extend(pawl_lock *lock, int64_t ttl_ms, int64_t wait_ms, pa
     struct query *query;
     code = query_start(client, QUERY_EXTEND, lock, client_deadline(wait_ms).at_ns, &query, error);
     if (code == PAWL_OK) {
+        query->request.connect_ms = connect_ms_of(client, wait_ms);
         query->ttl_ms = ttl_ms;
         code = await_result(query, error);
         query_dispose(query);
@@ -126,10 +139,18 @@ const struct admin_ops *queries_admin_ops(const pawl_client *client) {
     return client->service.ops->admin ? client->service.ops->admin : &none;
 }
 
+struct admin_call queries_admin_call(pawl_client *client, int64_t wait_ms) {
+    return (struct admin_call){.client = client,
+                               .deadline = client_deadline(wait_ms),
+                               .connect_ms = connect_ms_of(client, wait_ms)};
+}
+
 int queries_check_out(struct admin_call *call, pawl_error *error) {
-    int code = run_query(call->client, QUERY_CHECKOUT, NULL, call->deadline, &call->query, error);
+    int code = run_query(call->client, QUERY_CHECKOUT, NULL, call->deadline, call->connect_ms,
+                         &call->query, error);
     if (code) return code;
 
+    call->deadline.at_ns = call->query->request.deadline_ns;
     call->conn = call->query->pin.conn->handle;
     call->error = (pawl_error)PAWL_ERROR_INIT;
     return PAWL_OK;

@@ -3,16 +3,20 @@
 #define PAWL_API_QUERIES_H
 #include "core/query.h"
 
-/* Initialize the first two fields. The functions lock the mutex themselves. */
+/* The functions lock the mutex themselves. */
 struct admin_call {
     pawl_client *client;
     struct deadline deadline;
+    int connect_ms; /* see struct request; a slow connect postpones the deadline */
     struct backend_conn *conn;
     pawl_error error; /* for the backend to fill */
     struct query *query;
     uint8_t logins; /* retries for a new password */
     int failures;
 };
+
+/* Starts the time of an operation. `wait_ms` is the parameter of the public function. */
+struct admin_call queries_admin_call(pawl_client *client, int64_t wait_ms);
 
 /* Checks out an idle connection that holds no locks, and stores it in call->conn. */
 int queries_check_out(struct admin_call *call, pawl_error *error);

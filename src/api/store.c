@@ -10,10 +10,13 @@
 #include <stdlib.h>
 #include <string.h>
 
+enum { STORE_TIMEOUT_MS = 10000, PRUNE_TIMEOUT_MS = 60000 };
+
 struct pawl_store {
     const struct fence_ops *ops;
     struct fence_store context;
     int64_t wait_ms;
+    int connect_ms; /* 0 if connecting counts towards wait_ms */
 
     /* These are NULL for a directory. */
     struct url *url;
@@ -51,9 +54,14 @@ static int open_server(pawl_store *store, const char *text, const pawl_options *
     pawl_error cause = PAWL_ERROR_INIT;
     store->ops = ops->admin->fence;
     store->conn_ops = ops->conn;
-    if (ops->conn->open(store->url, &caps, &store->backend, &cause) == OP_OK) return PAWL_OK;
-    error_copy(error, &cause);
-    return cause.code;
+    caps.connect_timeout_ms = store->url->connect_timeout_ms;
+    if (ops->conn->open(store->url, &caps, &store->backend, &cause) != OP_OK) {
+        error_copy(error, &cause);
+        return cause.code;
+    }
+
+    if (store->wait_ms <= 0) store->connect_ms = service_connect_ms(&caps);
+    return PAWL_OK;
 }
 
 PAWL_EXPORT bool pawl_store_is_url(const char *text) {
@@ -97,17 +105,23 @@ PAWL_EXPORT void pawl_store_close(pawl_store *store) {
     free(store);
 }
 
+static int64_t request_timeout_ms(const pawl_store *store) {
+    return store->wait_ms > 0 ? store->wait_ms : STORE_TIMEOUT_MS;
+}
+
 /* Starts the time of a request, and connects if necessary. */
 static int begin(pawl_store *store) {
     struct fence_store *context = &store->context;
-    context->deadline = (struct deadline){clock_after_ms(clock_now_ns(), store->wait_ms), -1};
+    context->deadline = client_deadline(request_timeout_ms(store));
     context->error = (pawl_error)PAWL_ERROR_INIT;
     if (!store->backend || context->conn) return PAWL_OK;
 
+    if (store->connect_ms) context->deadline = client_deadline(store->connect_ms);
     enum op_result result = (store->ops->connect ? store->ops->connect : store->conn_ops->connect)(
         store->backend, context->deadline, &context->conn, &context->error);
     if (result != OP_OK) return context->error.code;
 
+    if (store->connect_ms) context->deadline = client_deadline(request_timeout_ms(store));
     context->error = (pawl_error)PAWL_ERROR_INIT;
     return PAWL_OK;
 }
@@ -254,7 +268,7 @@ static int compare_hashes(const void *left, const void *right) {
 
 static int list_live_locks(struct live_locks *live, int64_t wait_ms, pawl_error *error) {
     const struct admin_ops *ops = queries_admin_ops(live->client);
-    struct admin_call call = {.client = live->client, .deadline = client_deadline(wait_ms)};
+    struct admin_call call = queries_admin_call(live->client, wait_ms);
     enum op_result result;
     do {
         int code = queries_check_out(&call, error);
@@ -300,6 +314,9 @@ static void select_old(struct fence_page *page, int64_t before_ms, const struct 
 }
 
 PAWL_EXPORT int pawl_store_prune(pawl_store *store, pawl_prune *prune, pawl_error *error) {
+    bool has_timeout = store->wait_ms > 0;
+    if (!has_timeout) store->wait_ms = PRUNE_TIMEOUT_MS;
+
     /* The limit is fixed before the locks are listed, so it is below the time of any later use. */
     AUTO_PAGE page = {0};
     int code = next_page(store, &page);
@@ -307,7 +324,8 @@ PAWL_EXPORT int pawl_store_prune(pawl_store *store, pawl_prune *prune, pawl_erro
     int64_t before_ms = page.now_ms - prune->older_than_ms;
 
     struct live_locks live = {.client = prune->locks};
-    if (prune->locks) code = list_live_locks(&live, store->wait_ms, &store->context.error);
+    if (prune->locks && !has_timeout) code = pawl_connect(prune->locks, 0, &store->context.error);
+    if (prune->locks && !code) code = list_live_locks(&live, store->wait_ms, &store->context.error);
 
     while (!code) {
         select_old(&page, before_ms, &live, prune);

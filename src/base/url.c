@@ -1,4 +1,6 @@
 #include "base/url.h"
+#include "base/duration.h"
+#include "base/lookup.h"
 #include "base/percent.h"
 #include "base/redact.h"
 #include "base/url_alias.h"
@@ -494,7 +496,7 @@ static int parse_literally(const char *text, struct url **ret, pawl_error *error
     return PAWL_OK;
 }
 
-int url_parse(const char *text, struct url **ret, pawl_error *error) {
+static int parse_and_translate(const char *text, struct url **ret, pawl_error *error) {
     struct url *url = NULL;
     char *translated = NULL;
     int code = parse_literally(url_skip_api_prefix(text), &url, error);
@@ -512,10 +514,42 @@ int url_parse(const char *text, struct url **ret, pawl_error *error) {
     return code;
 }
 
+static int parse_connect_timeout(struct url *url, pawl_error *error) {
+    if (is_local(url) || url_matches("postgres postgresql", url->scheme)) return PAWL_OK;
+
+    const char *text = url_param(url, "connect_timeout");
+    int64_t ms;
+    if (!text) return PAWL_OK;
+    if (!duration_parse(text, SECOND_MS, &ms) || ms > CONNECT_TIMEOUT_MAX_MS)
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "url %s: the connect timeout must be a duration of at most 24 h; write "
+                         "it as in connect_timeout=30s",
+                         url->redacted);
+
+    url->connect_timeout_ms = ms ? ms : CONNECT_TIMEOUT_MAX_MS;
+    return PAWL_OK;
+}
+
+int url_parse(const char *text, struct url **ret, pawl_error *error) {
+    struct url *url = NULL;
+    int code = parse_and_translate(text, &url, error);
+    if (code) return code;
+
+    url->resolver = resolver_new();
+    code = url->resolver ? parse_connect_timeout(url, error)
+                         : error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    if (code)
+        url_free(url);
+    else
+        *ret = url;
+    return code;
+}
+
 void url_free(struct url *url) {
     if (!url) return;
     free(url->redacted);
     free(url->scheme);
+    resolver_free(url->resolver);
     free_secret(url->rest);
     free(url->user);
     free_secret(url->password);

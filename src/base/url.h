@@ -14,6 +14,7 @@
 #include "base/error.h"
 #include "base/password.h"
 #include <stdbool.h>
+#include <stdint.h>
 
 struct url_host {
     char *host; /* without the brackets of IPv6 */
@@ -40,7 +41,12 @@ struct url {
     bool authority; /* the scheme is followed by "//" */
     struct url_param *params;
     size_t n_params;
+    int64_t connect_timeout_ms; /* 0 if absent. PostgreSQL reads its own, through libpq. */
+    struct resolver *resolver;  /* shares the lookups of this client's connections (lookup.h) */
 };
+
+/* The value of connect_timeout=0, which means "no limit" in other clients. */
+#define CONNECT_TIMEOUT_MAX_MS (INT64_C(24) * 3600 * 1000)
 
 /* Returns PAWL_EINVALID if `text` is malformed or has no scheme. The error does not quote it. Free
  * *ret with url_free. */

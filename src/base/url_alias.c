@@ -99,6 +99,7 @@ enum action {
     DROP,
     RENAME,         /* `text` is the new key */
     RENAME_ENUM,    /* likewise, and a value such as VERIFY_CA becomes verify-ca */
+    RENAME_MS,      /* likewise, and the value is in milliseconds */
     IMPLY,          /* `text` is "key=value", which applies unless the URL has that key */
     REFUSE,         /* `text` is the advice */
     REQUIRE_TLS,    /* the parameter is dropped, and the connection uses TLS */
@@ -143,13 +144,15 @@ static const struct rule redis_rules[] = {
     {"database virtual_host dbindex", "*", RENAME, "db"},
     {"sentinel_username", "*", RENAME, "sentinel-user"},
     {"sentinel_password", "*", RENAME, "sentinel-password"},
+    {"socket_connect_timeout dial_timeout", "*", RENAME, "connect_timeout"},
+    {"connectTimeout", "*", RENAME_MS, "connect_timeout"},
     {"addr", "*", REFUSE, "list the servers as in redis://HOST:PORT,HOST:PORT"},
     {"master_name sentinel sentinelMasterId redis_sentinel", "*", REFUSE,
      "write redis+sentinel://HOST,HOST/MASTER/DB"},
 
     /* pawl tries the addresses of both families. The others tune a client or its pool. */
     {"family protocol client_name clientName client_class encoding decode_responses "
-     "health_check_interval socket_timeout socket_connect_timeout socket_keepalive dial_timeout "
+     "health_check_interval socket_timeout socket_keepalive "
      "read_timeout write_timeout retry_on_timeout max_retries max_connections pool_size "
      "pool_timeout min_idle_conns max_idle_conns",
      "*", DROP, NULL},
@@ -208,6 +211,13 @@ static const struct rule mysql_rules[] = {
      "convert the file to PEM, and write ssl-ca=FILE, or ssl-cert=FILE&ssl-key=FILE"},
     {"unix_socket socketPath localSocket", "*", RENAME, "socket"},
 
+    /* The Go driver's timeout has a unit. The clients disagree about the unit of a plain number. */
+    {"connect_timeout connection_timeout", "*", RENAME, "connect_timeout"},
+    {"connectTimeout", "*", RENAME_MS, "connect_timeout"},
+    {"timeout", "*[smh]", RENAME, "connect_timeout"},
+    {"timeout *connect*timeout *login*timeout *dial*timeout", "*", REFUSE,
+     "write the timeout as in connect_timeout=30s"},
+
     /* pawl's statements do not depend on these. The others tune a client or its pool. */
     {"init_command sessionVariables", "SET?sql_mode* SET?NAMES?* sql_mode=*", DROP, NULL},
     {"auth_plugin", "mysql_native_password caching_sha2_password", DROP, NULL},
@@ -228,6 +238,7 @@ static const struct rule etcd_rules[] = {
     {"ca_cert", "*", RENAME, "cacert"},
     {"cert_cert", "*", RENAME, "cert"},
     {"cert_key", "*", RENAME, "key"},
+    {"dial_timeout dial-timeout", "*", RENAME, "connect_timeout"},
     {0},
 };
 
@@ -269,6 +280,7 @@ static void append_renamed(struct translation *translation, const struct rule *r
                            const char *raw) {
     char *start = translation->end;
     append(translation, rule->text, raw + strcspn(raw, "=&"));
+    if (rule->action == RENAME_MS) translation->end = stpcpy(translation->end, "ms");
     if (rule->action != RENAME_ENUM) return;
 
     for (char *c = start; *c; c++)
@@ -293,7 +305,7 @@ static int translate_query(struct translation *translation, const struct rule *r
         translation->tls |= rule->action == REQUIRE_TLS;
         translation->verify |= rule->action == REQUIRE_VERIFY;
         translation->plain |= rule->action == REQUIRE_PLAIN;
-        if (rule->action == RENAME || rule->action == RENAME_ENUM)
+        if (rule->action == RENAME || rule->action == RENAME_ENUM || rule->action == RENAME_MS)
             append_renamed(translation, rule, raw);
         if (rule->action == IMPLY && !is_overridden(url, param, rule->text) &&
             !strstr(translation->query, rule->text))

@@ -3,7 +3,7 @@
  *
  * Every acquisition starts as a try. It has the request timeout to connect and get a first reply,
  * and repeats a request whose reply was lost. The caller's wait only adds to that: it is the time
- * to wait for a holder, or for a service that is down. A short wait is thus never worse than none.
+ * to wait for a holder, or for a service that is down.
  * With a wait of 100 ms:
  *
  *     the service                       result
@@ -11,7 +11,9 @@
  *     replies "busy" after 300 ms       PAWL_ETIMEOUT after 300 ms
  *     replies "busy" after 1 ms         PAWL_ETIMEOUT after 100 ms
  *     refuses each connection           PAWL_EUNREACHABLE after 100 ms
- *     is silent                         PAWL_EUNREACHABLE after 5 s */
+ *     is silent                         PAWL_EUNREACHABLE after 5 s
+ *
+ * An acquisition without a timeout also waits for a slow connection. See pool.h. */
 #ifndef PAWL_CORE_ATTEMPT_H
 #define PAWL_CORE_ATTEMPT_H
 #include <stdbool.h>

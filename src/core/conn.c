@@ -1,4 +1,5 @@
 #include "core/conn.h"
+#include "base/lookup.h"
 #include "os/clock.h"
 #include "os/poller.h"
 #include <assert.h>
@@ -320,6 +321,11 @@ void conn_explain_timeout(const struct service *service, const struct call *call
     }
 
     char hosts[400] = "";
+    if (!call && resolver_find_unanswered(service->url->resolver, clock_now_ns(), hosts)) {
+        error_set(error, PAWL_EUNREACHABLE, hosts, "cannot resolve %s: " NO_DNS_REPLY, hosts);
+        return;
+    }
+
     list_hosts(service->url, hosts, sizeof hosts);
     error_set(error, PAWL_EUNREACHABLE, hosts, "timed out waiting for a reply from %s",
               *hosts ? hosts : "the service");

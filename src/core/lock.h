@@ -189,6 +189,9 @@ struct lock_extra *lock_extra(pawl_lock *lock);
 /* Admits the next lock on this name, unless this one is still in an open session. */
 void lock_leave_local_queue(pawl_lock *lock);
 
+/* Returns request.connect_ms for the next request or scan of a lock. */
+int lock_connect_ms(pawl_lock *lock);
+
 /* Submits lock->io, on the lock's session if it has one. */
 void lock_submit(pawl_lock *lock, const struct request_ops *ops, enum request_class class,
                  int64_t deadline_ns);

@@ -1,4 +1,5 @@
 #include "core/pool.h"
+#include "base/lookup.h"
 #include "core/session.h"
 #include "os/clock.h"
 #include <assert.h>
@@ -69,11 +70,10 @@ static void fail_out_of_memory(struct pool *pool, struct request *request) {
     fail_request(pool, request, &error);
 }
 
-/* Fails the requests whose deadline is `until_ns` or earlier. A completion changes no queue. */
-static void fail_queue(struct pool *pool, struct request_queue *queue, int64_t until_ns,
-                       const pawl_error *error) {
+/* A completion changes no queue. */
+static void fail_queue(struct pool *pool, struct request_queue *queue, const pawl_error *error) {
     list_for_each_safe (request, &queue->requests, link)
-        if (request->deadline_ns <= until_ns) fail_request(pool, request, error);
+        fail_request(pool, request, error);
 }
 
 /* --- drivers --- */
@@ -143,6 +143,37 @@ static void check_in(struct pool *pool, struct conn *conn) {
     scheduler_set_alarm(pool->scheduler, idle_due_ns(pool, conn));
 }
 
+/* --- slow connects --- */
+
+static bool allows_slow_connect(const struct pool *pool) {
+    return pool->service->caps.connect_timeout_ms || !pool->connected_ns;
+}
+
+int64_t pool_connect_timeout_ns(const struct pool *pool) {
+    int64_t slow_ms = pool->service->caps.connect_timeout_ms;
+    if (!pool->connected_ns) slow_ms = max_i64(slow_ms, SLOW_START_MS << pool->rtt.doublings);
+    return max_i64(rtt_connect_timeout_ns(&pool->rtt), slow_ms * NS_PER_MS);
+}
+
+static int64_t lookup_busy_ns(const struct pool *pool, int64_t now_ns) {
+    return resolver_busy_ns(pool->service->url->resolver, now_ns);
+}
+
+int64_t pool_extend_ns(const struct pool *pool, int64_t since_ns, int connect_ms, int64_t now_ns) {
+    if (!connect_ms) return 0;
+
+    int64_t limit_ns = clock_after_ms(since_ns, connect_ms);
+    int64_t busy_ns = lookup_busy_ns(pool, now_ns);
+    list_for_each (conn, &pool->routes.conns, link)
+        if (conn->state == CONN_STATE_CONNECTING && allows_slow_connect(pool)) busy_ns = now_ns;
+    if (busy_ns == now_ns) return min_i64(clock_after_ms(now_ns, REQUEST_TIMEOUT_MS), limit_ns);
+
+    /* The request still needs time for its reply. */
+    busy_ns = max_i64(busy_ns, pool->connected_ns);
+    bool has_waited = since_ns < busy_ns && busy_ns <= limit_ns;
+    return has_waited ? clock_after_ms(busy_ns, REQUEST_TIMEOUT_MS) : 0;
+}
+
 /* --- dispatching --- */
 
 /* Returns the caller that may drive a connection for the first request of a queue, or NULL. */
@@ -165,7 +196,12 @@ static void assign(struct pool *pool, struct request *request, struct conn *conn
 
     pool_withdraw(pool, request);
     if (!conn_is_in_use(conn)) conn->lane = in_session ? LANE_LOCKS : route_lane(request->class);
-    if (!conn_add_request(conn, request, limit_deadline(request, timeout_ns, now_ns), now_ns)) {
+
+    /* The owner moves its deadline after a slow connect, but has not done so yet. */
+    bool is_after_connect = request->connect_ms && conn->n_exchanges == 0;
+    int64_t deadline_ns =
+        is_after_connect ? now_ns + timeout_ns : limit_deadline(request, timeout_ns, now_ns);
+    if (!conn_add_request(conn, request, deadline_ns, now_ns)) {
         fail_out_of_memory(pool, request);
         return;
     }
@@ -192,7 +228,7 @@ static void open_conn(struct pool *pool, struct request *request, int64_t now_ns
     }
     if (pool->service->caps.local) return;
 
-    int64_t timeout_ns = rtt_connect_timeout_ns(&pool->rtt);
+    int64_t timeout_ns = pool_connect_timeout_ns(pool);
     int64_t deadline_ns = limit_deadline(request, timeout_ns, now_ns);
 
     /* If each lock needs a connection, a burst of requests queues for connects. Their deadlines
@@ -200,6 +236,8 @@ static void open_conn(struct pool *pool, struct request *request, int64_t now_ns
      * deadline must not cut this connect short. */
     if (pool->service->caps.max_grants_per_conn == 1 && pool->progress_ns > 0)
         deadline_ns = now_ns + timeout_ns;
+    if (request->connect_ms)
+        deadline_ns = now_ns + min_i64(timeout_ns, request->connect_ms * NS_PER_MS);
     conn->short_connect = deadline_ns < now_ns + timeout_ns;
     conn_start_connect(conn, deadline_ns);
 }
@@ -231,9 +269,9 @@ static void reject_queued(struct pool *pool) {
     error_set(&error, PAWL_ECLOSED, NULL, "the client has been shut down");
 
     for (int class = 0; class < N_CLASSES; class ++)
-        fail_queue(pool, &pool->queues[class], INT64_MAX, &error);
+        fail_queue(pool, &pool->queues[class], &error);
     list_for_each (conn, &pool->routes.conns, link)
-        fail_queue(pool, &conn->bound, INT64_MAX, &error);
+        fail_queue(pool, &conn->bound, &error);
 }
 
 static void dispatch(struct task *task) {
@@ -433,7 +471,7 @@ static void close_conn(struct pool *pool, struct conn *conn) {
     conn_disconnect(conn);
     run_completions(pool, conn);
     assert(conn->n_calls == 0);
-    fail_queue(pool, &conn->bound, INT64_MAX, &conn->error);
+    fail_queue(pool, &conn->bound, &conn->error);
 
     list_remove(&pool->routes.conns, conn, link);
     set_driver(conn, DRIVER_NONE, NULL);
@@ -526,6 +564,19 @@ void pool_return(struct pool *pool, struct pin *pin, bool broken) {
 
 /* --- new connections --- */
 
+/* Returns whether a request waits for another connect, after that of `conn` has timed out. The
+ * short deadline of one request must not fail those that have more time. After a slow lookup, the
+ * next connect can use its answer. */
+static bool has_more_time(const struct pool *pool, const struct request *request,
+                          const struct conn *conn, int64_t now_ns) {
+    if (!request->connect_ms) return conn->short_connect && request->deadline_ns > now_ns;
+
+    int64_t limit_ns =
+        clock_after_ms(conn->progress_ns, max_i64(request->connect_ms - MIN_REQUEST_TIMEOUT_MS, 0));
+    return now_ns < limit_ns &&
+           (conn->short_connect || lookup_busy_ns(pool, now_ns) > conn->progress_ns);
+}
+
 static void handle_connect_failure(struct pool *pool, const struct conn *conn, int64_t now_ns) {
     bool timed_out = now_ns >= conn->connector.deadline.at_ns;
     if (timed_out && !conn->short_connect) rtt_record_timeout(&pool->rtt);
@@ -534,11 +585,14 @@ static void handle_connect_failure(struct pool *pool, const struct conn *conn, i
     if (!timed_out || !conn->short_connect)
         pool->routes.no_growth_until_ns = clock_after_ms(now_ns, NO_GROWTH_MS);
 
-    /* The short deadline of one request must not fail those that have more time. */
-    int64_t until_ns = timed_out && conn->short_connect ? now_ns : INT64_MAX;
-    for (enum request_class class = 0; class < N_CLASSES; class ++)
-        if (route_lane(class) == conn->lane && !route_has_alternative(&pool->routes, class))
-            fail_queue(pool, &pool->queues[class], until_ns, &conn->connector.error);
+    for (enum request_class class = 0; class < N_CLASSES; class ++) {
+        if (route_lane(class) != conn->lane || route_has_alternative(&pool->routes, class))
+            continue;
+
+        list_for_each_safe (request, &pool->queues[class].requests, link)
+            if (!timed_out || !has_more_time(pool, request, conn, now_ns))
+                fail_request(pool, request, &conn->connector.error);
+    }
 }
 
 static void finish_connect(struct pool *pool, struct conn *conn) {
@@ -553,6 +607,7 @@ static void finish_connect(struct pool *pool, struct conn *conn) {
     }
 
     rtt_record_connect(&pool->rtt, now - conn->progress_ns);
+    if (allows_slow_connect(pool)) pool->connected_ns = now;
     /* a probe counts only once it has a reply */
     if (conn != pool->probe.conn) pool->progress_ns = now;
     conn->progress_ns = now;

@@ -28,7 +28,14 @@
  *
  * Three kinds of connection follow other rules. A renewal is repeated elsewhere (renew.h), so its
  * connection stays open until the lease's deadline. A session that holds locks stays open until
- * session_deadline_ns. A connection whose callers have all given up closes after 250 ms. */
+ * session_deadline_ns. A connection whose callers have all given up closes after 250 ms.
+ *
+ * A connect normally has 5 s, so that a dead one is soon repeated. But a database that has scaled
+ * to zero can need longer. A connect therefore has the URL's connect timeout, or 20 s until the
+ * client has connected once. A caller's own timeout limits that. A caller without one has only the
+ * default deadline of 5 s. Its request has `connect_ms`, and its owner postpones that deadline
+ * during a slow connect or a slow lookup (pool_extend_ns). The deadlines of leases and sessions
+ * never move. */
 #ifndef PAWL_CORE_POOL_H
 #define PAWL_CORE_POOL_H
 #include "core/route.h"
@@ -43,6 +50,7 @@ struct pool {
     struct routes routes;
     struct rtt rtt;
     int64_t progress_ns;         /* when a call or a connect last succeeded */
+    int64_t connected_ns;        /* when a connect that may be slow last succeeded, or 0 */
     int64_t reply_ns[N_CLASSES]; /* when the service last replied to each class */
     int64_t answered_ns;         /* the latest send time of a request that got a reply */
     struct request probe;        /* tests whether a new connection is faster than a stalled one */
@@ -77,6 +85,13 @@ int64_t pool_give_up_ns(const struct pool *pool, const struct request *request, 
                         int64_t now_ns);
 void pool_explain_timeout(const struct pool *pool, const struct request *request,
                           pawl_error *error);
+
+/* Returns the time for one connect, unless a request limits it. */
+int64_t pool_connect_timeout_ns(const struct pool *pool);
+
+/* Returns the deadline to which a slow connect or lookup entitles a caller that has waited since
+ * `since_ns`, or 0. Ask again when that deadline has come. */
+int64_t pool_extend_ns(const struct pool *pool, int64_t since_ns, int connect_ms, int64_t now_ns);
 
 /* Directs further renewals away from connections that have made no progress after `since_ns`. */
 void pool_avoid_silent(struct pool *pool, int64_t since_ns);

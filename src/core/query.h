@@ -28,6 +28,7 @@ struct query {
     struct request request;
     struct event_source events;
     struct pin pin;
+    int64_t started_ns;
     int64_t submitted_ns;
     int64_t retry_at_ns;
     int failures;
@@ -42,6 +43,9 @@ struct query {
 /* Starts a query. Dispose of *ret when its result has been read. */
 int query_start(pawl_client *client, enum query_type type, pawl_lock *lock, int64_t deadline_ns,
                 struct query **ret, pawl_error *error);
+
+/* Postpones the deadline after a slow connect, if the caller has set request.connect_ms. */
+void query_extend(struct query *query, int64_t now_ns);
 
 /* Like query_start, for a scan of the semaphore `name`. */
 int query_start_scan(pawl_client *client, const char *name, int n_slots, int64_t deadline_ns,

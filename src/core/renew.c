@@ -1,9 +1,12 @@
 #include "core/renew.h"
+#include "base/lookup.h"
 #include "core/lock.h"
 #include "core/login.h"
 #include "os/clock.h"
 #include <assert.h>
+#include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 #define BATCH_MAX 256
 #define LEASES_PER_RUN 2048 /* the worker then does its I/O, and lets other threads run */
@@ -125,7 +128,18 @@ static void degrade(pawl_client *client, struct lease *lease, const char *cause)
     bool first_failure = validity_mark_degraded(&lease->validity, now);
     lease_schedule(&client->leases, lease, lease->validity.next_ns);
     throttle_writes(client, lease, lease->validity.valid_until_ns);
-    if (!first_failure) return;
+
+    /* The first failure is often just a closed connection. If DNS then keeps the client from
+     * reconnecting, that is reported too. */
+    char host[256];
+    char with_dns[sizeof host + sizeof client->renewal_error + 64];
+    if (!strstr(first_failure ? cause : client->renewal_error, NO_DNS_REPLY) &&
+        resolver_find_unanswered(client->service.url->resolver, now, host)) {
+        snprintf(with_dns, sizeof with_dns, "cannot resolve %s: " NO_DNS_REPLY "; %s", host, cause);
+        if (!strstr(cause, NO_DNS_REPLY)) cause = with_dns;
+    } else if (!first_failure) {
+        return;
+    }
 
     list_for_each (member, &lease->members, link)
         lock_report_degraded(lock_of(member), cause, lag_ns(lease, now));

@@ -36,6 +36,7 @@ struct request {
     int64_t deadline_ns; /* limits a connect for this request; the owner enforces the deadline */
     enum request_class class;
     enum request_state state;
+    int connect_ms; /* how long a slow connect may take despite deadline_ns, or 0; see pool.h */
     bool may_batch; /* see backend_caps.lock_batch */
     union {
         LIST_LINK(request) link; /* while queued */

@@ -2,6 +2,7 @@
 #ifndef PAWL_CORE_SERVICE_H
 #define PAWL_CORE_SERVICE_H
 #include "backend.h"
+#include "core/rtt.h"
 
 struct service {
     const struct backend_ops *ops;
@@ -14,5 +15,11 @@ struct service {
 
 static inline bool service_has_leases(const struct service *service) {
     return service->caps.lease_scope != LEASE_SCOPE_NONE;
+}
+
+/* Returns how long a caller without a timeout waits for a slow connection. */
+static inline int service_connect_ms(const struct backend_caps *caps) {
+    if (caps->local) return 0;
+    return caps->connect_timeout_ms ? (int)caps->connect_timeout_ms : SLOW_START_MS;
 }
 #endif

@@ -325,6 +325,7 @@ static void start_scan(pawl_lock *lock, int64_t now_ns) {
         lock_mark_out_of_memory(lock);
         return;
     }
+    line->scan->request.connect_ms = lock_connect_ms(lock);
     line->scan->on_finish = on_scan_finished;
     line->scan->user = line;
     line->scan_started_ns = now_ns;
@@ -438,6 +439,13 @@ bool slots_step(pawl_lock *lock) {
     /* The timeout limits the wait for a holder, so it does not cut the first search short. */
     int64_t next_ns =
         attempt->saw_busy || attempt->health != SERVICE_UP ? attempt->wait_deadline_ns : INT64_MAX;
+
+    /* The scan may belong to a caller that waits longer for the first connection. */
+    if (!lock->client->pool.connected_ns && attempt->wait_deadline_ns != INT64_MAX &&
+        search->line->scan && search->line->scan_started_ns < attempt->started_ns)
+        next_ns =
+            min_i64(next_ns, max_i64(attempt->wait_deadline_ns,
+                                     clock_after_ms(attempt->started_ns, REQUEST_TIMEOUT_MS)));
     if (now >= next_ns) {
         fail_at_deadline(lock, now);
         return false;

@@ -132,7 +132,7 @@ static void dispatch_poll_set(pawl_client *client, struct poll_set *set) {
 
 static void run_notifier(pawl_client *client) {
     struct subscriber *denied =
-        notifier_run(&client->notifier, rtt_connect_timeout_ns(&client->pool.rtt));
+        notifier_run(&client->notifier, pool_connect_timeout_ns(&client->pool));
     if (!denied) return;
 
     char text[sizeof client->notifier.connector.error.message];

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #define UNPOLLED_INTERVAL_MS 1 /* how often to try descriptors that cannot be polled */
+#define FIRST_ROUND_MS 5000
 
 /* Fills in the revents of the set. Returns false if the wait was cancelled. */
 static bool poll_set(struct wait_set *set, struct deadline deadline) {
@@ -102,4 +103,35 @@ struct deadline deadline_share(struct deadline deadline, int n) {
 struct deadline deadline_within_ms(struct deadline deadline, int64_t ms) {
     deadline.at_ns = min_i64(deadline.at_ns, clock_after_ms(clock_now_ns(), ms));
     return deadline;
+}
+
+struct turns turns_start(int n, struct deadline deadline) {
+    return (struct turns){
+        .index = -1,
+        .round = 1,
+        .n = n,
+        .first_round_ends_ns = deadline_within_ms(deadline, FIRST_ROUND_MS).at_ns,
+        .overall = deadline,
+    };
+}
+
+bool turns_next(struct turns *turns) {
+    int64_t now = clock_now_ns();
+    if (turns->round == 1 && turns->index >= 0 && turns->index < 64 && now >= turns->deadline.at_ns)
+        turns->timed_out |= UINT64_C(1) << turns->index;
+
+    turns->deadline = turns->overall;
+    if (turns->round == 1 && ++turns->index < turns->n) {
+        int n_left = turns->n - turns->index;
+        if (n_left > 1 || turns->timed_out) turns->deadline.at_ns = turns->first_round_ends_ns;
+        turns->deadline = deadline_share(turns->deadline, n_left);
+        return true;
+    }
+
+    if (!turns->timed_out || now >= turns->overall.at_ns) return false;
+    turns->round = 2;
+    turns->index = __builtin_ctzll(turns->timed_out);
+    turns->deadline = deadline_share(turns->overall, __builtin_popcountll(turns->timed_out));
+    turns->timed_out &= turns->timed_out - 1;
+    return true;
 }

@@ -60,4 +60,26 @@ struct deadline deadline_share(struct deadline deadline, int n);
 
 /* Returns the deadline, shortened to at most `ms` from now. */
 struct deadline deadline_within_ms(struct deadline deadline, int64_t ms);
+
+/* Divides the time for a connection among servers that are tried one after another.
+ *
+ * A silent server may be dead, or only slow to start. A long deadline is meant for the slow one,
+ * and must not delay trying the others. In the first round, all servers therefore share at most 5
+ * s. In the second, those that timed out share the rest. A server that is the only one left gets
+ * all of the remaining time. */
+struct turns {
+    int index;                /* the server to try now, from 0 */
+    struct deadline deadline; /* of that attempt; the caller may shorten it */
+    int round;                /* 1 or 2 */
+
+    int n;
+    uint64_t timed_out; /* a bit for each of the first 64 servers that awaits its second turn */
+    int64_t first_round_ends_ns;
+    struct deadline overall;
+};
+
+struct turns turns_start(int n, struct deadline deadline);
+
+/* Call this before the first attempt and after each failure. Returns false if no turn is left. */
+bool turns_next(struct turns *turns);
 #endif

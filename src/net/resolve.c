@@ -1,99 +1,57 @@
 #include "net/resolve.h"
 #include "net/drive.h"
-#include "os/poller.h"
-#include "os/thread.h"
 #include <arpa/inet.h>
 #include <assert.h>
-#include <netdb.h>
 #include <netinet/in.h>
-#include <stdatomic.h>
-#include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
-/* The calling thread and the resolver thread each hold a reference to the lookup. */
-struct lookup {
-    atomic_int refcount;
-    atomic_bool done;
-    int done_fd; /* -1 if there is no thread */
-    int status;
-    char *host;
-    char port[8];
-    struct addrinfo *found;
-};
-
-void lookup_unref(struct lookup *lookup) {
-    if (atomic_fetch_sub(&lookup->refcount, 1) > 1) return;
-    if (lookup->found) freeaddrinfo(lookup->found);
-    poller_close(&lookup->done_fd);
-    free(lookup->host);
-    free(lookup);
-}
-
-static void run_getaddrinfo(struct lookup *lookup, int flags) {
-    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV | flags};
-    lookup->status = getaddrinfo(lookup->host, lookup->port, &hints, &lookup->found);
-}
-
-static void *resolver_main(void *data) {
-    struct lookup *lookup = data;
-    pthread_detach(pthread_self());
-    run_getaddrinfo(lookup, AI_ADDRCONFIG);
-    if (lookup->status) run_getaddrinfo(lookup, 0);
-
-    lookup->done = true;
-    poller_signal(lookup->done_fd);
-    lookup_unref(lookup);
-    return NULL;
-}
-
-static bool start_resolver(struct lookup *lookup) {
-    pthread_t thread;
-    lookup->done_fd = poller_open_wakeup();
-    lookup->refcount = 2;
-    if (lookup->done_fd >= 0 && thread_start(&thread, resolver_main, lookup)) return true;
-
-    lookup->refcount = 1;
-    return false;
-}
-
-struct lookup *lookup_start(const char *host, int port, pawl_error *error) {
-    struct lookup *lookup = calloc(1, sizeof *lookup);
-    if (lookup) *lookup = (struct lookup){.refcount = 1, .done_fd = -1, .host = strdup(host)};
-    if (!lookup || !lookup->host) {
-        free(lookup);
-        error_set(error, PAWL_EINTERNAL, host, "out of memory");
-        return NULL;
+bool resolution_start(struct resolution *resolution, struct resolver *resolver, const char *host,
+                      int port, pawl_error *error) {
+    struct lookup *own = lookup_start(host, port);
+    if (!own) {
+        error_errno(error, PAWL_EINTERNAL, host, "cannot start resolving %s", host);
+        return false;
     }
 
-    snprintf(lookup->port, sizeof lookup->port, "%d", port);
-    run_getaddrinfo(lookup, AI_NUMERICHOST);
-    lookup->done = lookup->status == 0;
-    if (lookup->done || start_resolver(lookup)) return lookup;
-
-    error_errno(error, PAWL_EINTERNAL, host, "cannot start resolving %s", host);
-    lookup_unref(lookup);
-    return NULL;
+    *resolution = (struct resolution){resolver, own, resolver_join(resolver, own)};
+    return true;
 }
 
-bool lookup_is_done(const struct lookup *lookup) {
-    return lookup->done;
+void resolution_end(struct resolution *resolution) {
+    lookup_unref(resolution->own);
+    lookup_unref(resolution->earlier);
+    *resolution = (struct resolution){0};
 }
 
-void lookup_wait_set(const struct lookup *lookup, struct wait_set *set) {
-    wait_set_add(set, lookup->done_fd, POLLIN);
+static bool has_answer(const struct lookup *lookup) {
+    return lookup && lookup->done_ns && lookup->status == 0;
 }
 
-void lookup_explain_timeout(const struct lookup *lookup, pawl_error *error) {
-    error_set(error, PAWL_EUNREACHABLE, lookup->host,
-              "cannot resolve %s: no name server replied in time", lookup->host);
+bool resolution_is_done(const struct resolution *resolution) {
+    return resolution->own->done_ns || has_answer(resolution->earlier);
 }
 
-enum op_result lookup_result(struct lookup *lookup, struct address_list *ret, pawl_error *error) {
-    assert(lookup_is_done(lookup));
+void resolution_wait_set(const struct resolution *resolution, struct wait_set *set) {
+    const struct lookup *earlier = resolution->earlier;
+    wait_set_add(set, resolution->own->done_fd, POLLIN);
+    if (earlier && (!earlier->done_ns || has_answer(earlier)))
+        wait_set_add(set, earlier->done_fd, POLLIN);
+}
+
+void resolution_explain_timeout(const struct resolution *resolution, pawl_error *error) {
+    const char *host = resolution->own->host;
+    error_set(error, PAWL_EUNREACHABLE, host, "cannot resolve %s: " NO_DNS_REPLY, host);
+}
+
+enum op_result resolution_result(struct resolution *resolution, struct address_list *ret,
+                                 pawl_error *error) {
+    assert(resolution_is_done(resolution));
+    const struct lookup *lookup = resolution->own->done_ns ? resolution->own : resolution->earlier;
+    resolver_consume(resolution->resolver, lookup);
     if (lookup->status) {
-        error_set(error, PAWL_EUNREACHABLE, lookup->host, "cannot resolve %s: %s", lookup->host,
-                  gai_strerror(lookup->status));
+        error_set(error, PAWL_EUNREACHABLE, lookup->host, "cannot resolve %s: %s%s", lookup->host,
+                  gai_strerror(lookup->status),
+                  lookup->status == EAI_AGAIN ? "; check the name servers (DNS)" : "");
         return OP_FAILED;
     }
 
@@ -108,27 +66,27 @@ enum op_result lookup_result(struct lookup *lookup, struct address_list *ret, pa
     return OP_OK;
 }
 
-static bool step_lookup(void *lookup, const struct wait_set *ready, struct wait_set *next) {
+static bool step_resolution(void *resolution, const struct wait_set *ready, struct wait_set *next) {
     (void)ready;
-    lookup_wait_set(lookup, next);
-    return lookup_is_done(lookup);
+    resolution_wait_set(resolution, next);
+    return resolution_is_done(resolution);
 }
 
-enum op_result resolve(const char *host, int port, struct deadline deadline,
-                       struct address_list *ret, pawl_error *error) {
-    struct lookup *lookup = lookup_start(host, port, error);
-    if (!lookup) return OP_FAILED;
+enum op_result resolve(struct resolver *resolver, const char *host, int port,
+                       struct deadline deadline, struct address_list *ret, pawl_error *error) {
+    struct resolution resolution;
+    if (!resolution_start(&resolution, resolver, host, port, error)) return OP_FAILED;
 
-    int code = drive(step_lookup, lookup, deadline);
+    int code = drive(step_resolution, &resolution, deadline);
     enum op_result result = OP_FAILED;
     if (code == PAWL_OK)
-        result = lookup_result(lookup, ret, error);
+        result = resolution_result(&resolution, ret, error);
     else if (code == PAWL_ECANCELLED)
         error_set(error, PAWL_ECANCELLED, host, "cancelled while resolving %s", host);
     else
-        lookup_explain_timeout(lookup, error);
+        resolution_explain_timeout(&resolution, error);
 
-    lookup_unref(lookup);
+    resolution_end(&resolution);
     return result;
 }
 

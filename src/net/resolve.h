@@ -1,8 +1,9 @@
-/* Host name resolution with a deadline. getaddrinfo(3) cannot be interrupted, so it runs in a
- * detached thread. Numeric addresses are resolved without a thread. */
+/* Host name resolution with a deadline. `resolver` is that of the client's URL, or NULL. See
+ * base/lookup.h. */
 #ifndef PAWL_NET_RESOLVE_H
 #define PAWL_NET_RESOLVE_H
 #include "backend.h"
+#include "base/lookup.h"
 #include <sys/socket.h>
 
 #define RESOLVE_MAX 8
@@ -14,18 +15,25 @@ struct address_list {
 
 /* Fails with PAWL_EUNREACHABLE if the name is unknown or the lookup times out, and with
  * PAWL_ECANCELLED if it is cancelled. */
-enum op_result resolve(const char *host, int port, struct deadline deadline,
-                       struct address_list *ret, pawl_error *error);
+enum op_result resolve(struct resolver *resolver, const char *host, int port,
+                       struct deadline deadline, struct address_list *ret, pawl_error *error);
 
-/* The non-blocking form of resolve. lookup_start returns NULL on failure. Call lookup_result when
- * the lookup is done. A lookup may be released at any time. */
-struct lookup;
-struct lookup *lookup_start(const char *host, int port, pawl_error *error);
-bool lookup_is_done(const struct lookup *lookup);
-void lookup_wait_set(const struct lookup *lookup, struct wait_set *set);
-enum op_result lookup_result(struct lookup *lookup, struct address_list *ret, pawl_error *error);
-void lookup_explain_timeout(const struct lookup *lookup, pawl_error *error);
-void lookup_unref(struct lookup *lookup);
+/* The non-blocking form of resolve. */
+struct resolution {
+    struct resolver *resolver;
+    struct lookup *own;     /* NULL unless the resolution is in progress */
+    struct lookup *earlier; /* an earlier attempt's lookup of the same host, or NULL */
+};
+
+/* Returns false on failure. Call resolution_result when the resolution is done. It may be ended at
+ * any time, also repeatedly. */
+bool resolution_start(struct resolution *, struct resolver *, const char *host, int port,
+                      pawl_error *);
+bool resolution_is_done(const struct resolution *);
+void resolution_wait_set(const struct resolution *, struct wait_set *);
+enum op_result resolution_result(struct resolution *, struct address_list *ret, pawl_error *);
+void resolution_explain_timeout(const struct resolution *, pawl_error *);
+void resolution_end(struct resolution *);
 
 /* Connects to the first reachable address of the host. The socket is non-blocking and
  * close-on-exec, and has TCP_NODELAY set. */
@@ -40,8 +48,9 @@ struct address_cursor {
 
 /* Like resolve_connect, but tries the address cursor->id last. Repeated calls visit all addresses,
  * even if DNS changes their order. Afterwards the cursor describes the connected address. */
-enum op_result resolve_connect_next(const char *host, int port, struct address_cursor *cursor,
-                                    struct deadline deadline, int *ret_fd, pawl_error *error);
+enum op_result resolve_connect_next(struct resolver *resolver, const char *host, int port,
+                                    struct address_cursor *cursor, struct deadline deadline,
+                                    int *ret_fd, pawl_error *error);
 
 /* resolve_peer writes the remote address of a socket, or THIS_MACHINE if it is the same as the
  * local address. It writes an empty string if the socket is not connected. */

@@ -18,7 +18,7 @@
 
 struct tcp_race {
     char node[128];
-    struct lookup *lookup; /* NULL when the addresses are known */
+    struct resolution resolution; /* ends when the addresses are known */
     struct address_list addresses;
     uint64_t avoided_id; /* see struct address_cursor */
     uint64_t connected_id;
@@ -82,10 +82,9 @@ static void sort_addresses(struct address_list *list, uint64_t last_id) {
 }
 
 static enum op_result finish_lookup(struct tcp_race *race, pawl_error *error) {
-    enum op_result result = lookup_result(race->lookup, &race->addresses, error);
+    enum op_result result = resolution_result(&race->resolution, &race->addresses, error);
 
-    lookup_unref(race->lookup);
-    race->lookup = NULL;
+    resolution_end(&race->resolution);
     if (result == OP_OK && race->avoided_id) sort_addresses(&race->addresses, race->avoided_id);
     return result == OP_OK ? start_next_attempt(race, error) : OP_FAILED;
 }
@@ -131,8 +130,8 @@ static enum op_result finish_attempt(struct tcp_race *race, int i, int *ret_fd, 
     return OP_OK;
 }
 
-enum op_result tcp_race_start(const char *host, int port, uint64_t avoided_id,
-                              struct tcp_race **ret, pawl_error *error) {
+enum op_result tcp_race_start(struct resolver *resolver, const char *host, int port,
+                              uint64_t avoided_id, struct tcp_race **ret, pawl_error *error) {
     struct tcp_race *race = calloc(1, sizeof *race);
     if (!race) {
         error_set(error, PAWL_EINTERNAL, host, "out of memory");
@@ -144,9 +143,8 @@ enum op_result tcp_race_start(const char *host, int port, uint64_t avoided_id,
     race->avoided_id = avoided_id;
     race->next_attempt_ns = INT64_MAX;
     race->last_errno = EADDRNOTAVAIL;
-    race->lookup = lookup_start(host, port, error);
-    if (!race->lookup ||
-        (lookup_is_done(race->lookup) && finish_lookup(race, error) == OP_FAILED)) {
+    if (!resolution_start(&race->resolution, resolver, host, port, error) ||
+        (resolution_is_done(&race->resolution) && finish_lookup(race, error) == OP_FAILED)) {
         tcp_race_free(race);
         return OP_FAILED;
     }
@@ -156,7 +154,7 @@ enum op_result tcp_race_start(const char *host, int port, uint64_t avoided_id,
 }
 
 void tcp_race_wait_set(const struct tcp_race *race, struct wait_set *set) {
-    if (race->lookup) lookup_wait_set(race->lookup, set);
+    if (race->resolution.own) resolution_wait_set(&race->resolution, set);
     for (int i = 0; i < race->n_started; i++)
         if (race->sockets[i] >= 0) wait_set_add(set, race->sockets[i], POLLOUT);
     wait_set_wake_at(set, race->next_attempt_ns);
@@ -168,7 +166,8 @@ static bool is_writable(int fd) {
 
 enum op_result tcp_race_continue(struct tcp_race *race, int *ret_fd, pawl_error *error) {
     enum op_result result = OP_REJECTED;
-    if (race->lookup && lookup_is_done(race->lookup)) result = finish_lookup(race, error);
+    if (race->resolution.own && resolution_is_done(&race->resolution))
+        result = finish_lookup(race, error);
 
     for (int i = 0; i < race->n_started && result == OP_REJECTED; i++)
         if (race->sockets[i] >= 0 && is_writable(race->sockets[i]))
@@ -192,13 +191,13 @@ void tcp_race_free(struct tcp_race *race) {
 
     for (int i = 0; i < race->n_started; i++)
         if (race->sockets[i] >= 0) close(race->sockets[i]);
-    if (race->lookup) lookup_unref(race->lookup);
+    resolution_end(&race->resolution);
     free(race);
 }
 
 void tcp_race_explain_timeout(const struct tcp_race *race, pawl_error *error) {
-    if (race->lookup)
-        lookup_explain_timeout(race->lookup, error);
+    if (race->resolution.own)
+        resolution_explain_timeout(&race->resolution, error);
     else
         error_set(error, PAWL_EUNREACHABLE, race->node, "cannot connect to %s: timed out",
                   race->node);
@@ -207,7 +206,7 @@ void tcp_race_explain_timeout(const struct tcp_race *race, pawl_error *error) {
 enum op_result resolve_connect(const char *host, int port, struct deadline deadline, int *ret_fd,
                                pawl_error *error) {
     struct address_cursor cursor = {0};
-    return resolve_connect_next(host, port, &cursor, deadline, ret_fd, error);
+    return resolve_connect_next(NULL, host, port, &cursor, deadline, ret_fd, error);
 }
 
 struct blocking_connect {
@@ -226,10 +225,11 @@ static bool step_connect(void *data, const struct wait_set *ready, struct wait_s
     return wait->result != OP_REJECTED;
 }
 
-enum op_result resolve_connect_next(const char *host, int port, struct address_cursor *cursor,
-                                    struct deadline deadline, int *ret_fd, pawl_error *error) {
+enum op_result resolve_connect_next(struct resolver *resolver, const char *host, int port,
+                                    struct address_cursor *cursor, struct deadline deadline,
+                                    int *ret_fd, pawl_error *error) {
     struct tcp_race *race;
-    if (tcp_race_start(host, port, cursor->id, &race, error) != OP_OK) return OP_FAILED;
+    if (tcp_race_start(resolver, host, port, cursor->id, &race, error) != OP_OK) return OP_FAILED;
 
     struct blocking_connect wait = {.race = race, .ret_fd = ret_fd, .error = error};
     int code = drive(step_connect, &wait, deadline);

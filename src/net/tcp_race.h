@@ -14,8 +14,8 @@ struct tcp_race;
 
 /* Starts to resolve and connect. The address `avoided_id`, unless that is 0, is tried last (see
  * struct address_cursor). Returns OP_OK or OP_FAILED. */
-enum op_result tcp_race_start(const char *host, int port, uint64_t avoided_id,
-                              struct tcp_race **ret, pawl_error *error);
+enum op_result tcp_race_start(struct resolver *resolver, const char *host, int port,
+                              uint64_t avoided_id, struct tcp_race **ret, pawl_error *error);
 
 /* Adds what tcp_race_continue is waiting for. */
 void tcp_race_wait_set(const struct tcp_race *race, struct wait_set *set);

@@ -71,6 +71,7 @@ def test_error_explains_the_mistake(directory):
 
     def check(case):
         url, *parts = (text.format(**addresses) for text in case)
+        url += ("&" if "?" in url else "?") + "connect_timeout=5"
         output = pawl("run", "-w", 0, "-u", url, "n", "touch", "ran", status=120)
         assert all(part in output for part in parts), f"{case}: {output}"
 

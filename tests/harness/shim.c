@@ -5,6 +5,7 @@
 #include <dlfcn.h>
 #include <errno.h>
 #include <netdb.h>
+#include <poll.h>
 #include <stdatomic.h>
 #include <string.h>
 #include <sys/syscall.h>
@@ -42,10 +43,17 @@ EXPORT int timerfd_settime(int fd, int flags, const struct itimerspec *value,
     return -1;
 }
 
-/* The host members.test has the addresses 127.0.0.2 and 127.0.0.1. */
+/* The host members.test has the addresses 127.0.0.2 and 127.0.0.1. The host slow.test is 127.0.0.1.
+ * Its lookup takes a little over 5 s if the file "slow-dns" exists, as with a silent first name
+ * server, and a minute if "no-dns" does. */
 EXPORT int getaddrinfo(const char *host, const char *port, const struct addrinfo *hints,
                        struct addrinfo **ret) {
     __typeof__(getaddrinfo) *real = __extension__(__typeof__(real)) dlsym(RTLD_NEXT, "getaddrinfo");
+    if (host && strcmp(host, "slow.test") == 0 && !(hints->ai_flags & AI_NUMERICHOST)) {
+        if (access("no-dns", F_OK) == 0) poll(NULL, 0, 60000);
+        if (access("slow-dns", F_OK) == 0) poll(NULL, 0, 5100);
+        return real("127.0.0.1", port, hints, ret);
+    }
     if (!host || strcmp(host, "members.test") != 0 || hints->ai_flags & AI_NUMERICHOST)
         return real(host, port, hints, ret);
 

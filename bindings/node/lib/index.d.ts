@@ -120,7 +120,10 @@ export interface OnceOptions extends Omit<LockOptions, 'mode' | 'slots' | 'steal
 }
 
 export interface ReplyOptions {
-  /** How long to wait for the reply. The default, which 0 also selects, is 5 s. */
+  /**
+   * How long to wait for the reply. The default, which 0 also selects, is 5 s, plus the time for a
+   * slow connection: the URL's `connect_timeout`, or 20 s for the first one.
+   */
   timeout?: number | undefined;
 }
 

@@ -65,6 +65,7 @@ enum op_result etcd_config_parse(const struct url *url, struct etcd_config *conf
         return reject_url(url, error, "token can only be 'revision'");
 
     config->password_source = url->password_source;
+    config->resolver = url->resolver;
     config->revision_tokens = token != NULL;
     if (!copy_hosts(url, config) || !copy_optional(url->user, &config->user) ||
         !copy_optional(url->password, &config->password) ||

@@ -28,6 +28,7 @@ struct etcd_config {
     char *user;
     char *password;
     struct password_source password_source;
+    struct resolver *resolver;
     char prefix[PREFIX_MAX + 1];
     bool exact_prefix; /* The URL has prefix=, so other clients may share the locks. */
 };

@@ -129,7 +129,8 @@ static struct backend_conn *open_endpoint(struct backend *backend, size_t i,
     int fd;
 
     for (int tried = 1;; tried++) {
-        if (resolve_connect_next(host->host, host->port, &address, deadline, &fd, &cause) != OP_OK)
+        if (resolve_connect_next(backend->config.resolver, host->host, host->port, &address,
+                                 deadline, &fd, &cause) != OP_OK)
             break;
 
         struct deadline share = share_of(backend, deadline, address.n_addresses - tried + 1);
@@ -170,21 +171,27 @@ enum op_result etcd_connect_any(struct backend *backend, bool log_in, struct dea
     size_t n = backend->config.n_hosts;
     size_t first = etcd_choose_endpoint(backend);
 
-    for (size_t i = 0; i < n; i++) {
+    struct turns turns = turns_start((int)n, deadline);
+    while (turns_next(&turns)) {
+        size_t i = (size_t)turns.index;
         size_t endpoint = (first + i) % n;
+        bool has_untried = turns.round == 1 && i + 1 < n;
 
         int64_t now = clock_now_ns();
-        struct deadline share = share_of(backend, deadline, (int)(n - i));
+        if (has_untried)
+            turns.deadline.at_ns =
+                min_i64(turns.deadline.at_ns, now + etcd_failover_timeout_ns(backend, now));
         pawl_error member_error = PAWL_ERROR_INIT;
-        if (etcd_connect_member(backend, endpoint, log_in, share, ret, &member_error) == OP_OK) {
+        if (etcd_connect_member(backend, endpoint, log_in, turns.deadline, ret, &member_error) ==
+            OP_OK) {
             (*ret)->pinned = false;
             atomic_store(&backend->preferred_endpoint, (unsigned)endpoint);
             return OP_OK;
         }
 
-        error_all_failed(error, &member_error, i + 1, "members");
+        error_all_failed(error, &member_error, turns.round == 1 ? i + 1 : n, "members");
         if (member_error.code == PAWL_ECANCELLED) break;
-        if (i + 1 < n) etcd_record_latency(backend, now, clock_now_ns());
+        if (has_untried) etcd_record_latency(backend, now, clock_now_ns());
         etcd_skip_endpoint(backend, endpoint, 0);
         if (member_error.code == PAWL_EUNSUPPORTED) break;
     }

@@ -20,6 +20,7 @@ enum op_result pg_open(const struct url *url, struct backend_caps *caps, struct 
         return OP_FAILED;
     }
     backend->ttl_ms = INITIAL_TTL_MS;
+    backend->resolver = url->resolver;
     strcpy(backend->application, "pawl");
 
     if (!pg_config_parse(url, backend, error)) goto fail;
@@ -30,6 +31,7 @@ enum op_result pg_open(const struct url *url, struct backend_caps *caps, struct 
 
     if (caps) {
         caps->max_waiters = backend->max_waiters;
+        caps->connect_timeout_ms = backend->connect_timeout_ms;
         caps->no_tokens = !backend->tokens;
     }
     *ret = backend;

@@ -12,8 +12,10 @@
 
 static enum op_result open_backend(const struct url *url, struct backend_caps *caps,
                                    struct backend **ret, pawl_error *error) {
-    (void)caps;
-    return adapter_open(&pg_lease_ops, url, ret, error);
+    if (adapter_open(&pg_lease_ops, url, ret, error) != OP_OK) return OP_FAILED;
+
+    caps->connect_timeout_ms = blocking_config_of(*ret)->backend->connect_timeout_ms;
+    return OP_OK;
 }
 
 static struct backend_conn *unwrap(struct backend_conn *conn) {

@@ -198,7 +198,11 @@ void pg_wait_resume(struct backend_conn *conn, struct pg_call *state) {
     if (clock_now_ns() < wait->slice_end_ns) report_queued(conn);
 }
 
-/* Only a wait on this connection needs cancelling. A closed connection has released its locks. */
+/* Only a wait on this connection needs cancelling. A closed connection has released its locks.
+ *
+ * Closing the connection would end the wait even if this process is frozen right afterwards. But a
+ * waiting server process notices that only after a second, or at the end of its slice before
+ * PostgreSQL 14. Short waits would then pile up on the server, and use up its connections. */
 void pg_wait_cancel(struct backend_conn *conn, struct call *call) {
     if (call->request->pinned_conn != conn) {
         call_complete(call, OP_REJECTED);

@@ -90,6 +90,7 @@ static bool copy_settings(const struct url *url, struct resp_config *config, boo
      * With a user name it is kept, because an ACL user without a password must still log in. */
     if (user && !password) password = url->password;
     config->password_source = url->password_source;
+    config->resolver = url->resolver;
 
     bool ok = copy_text(user, &config->user) && copy_text(password, &config->password) &&
               copy_param(url, "cacert", &config->tls_options.cacert) &&

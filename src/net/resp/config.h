@@ -20,6 +20,7 @@ struct resp_config {
     char *user;
     char *password;
     struct password_source password_source;
+    struct resolver *resolver;
     char *sentinel_user;
     char *sentinel_password;
     bool requires_identity; /* The handshake fails unless INFO reports a run ID. */

@@ -144,7 +144,8 @@ bool resp_link_open(struct resp_link *link, const struct resp_config *config,
     if (!host) return connect_unix(link, config->socket_path);
 
     snprintf(link->host, sizeof link->host, "%s", host->host);
-    return tcp_race_start(host->host, host->port, 0, &link->race, &link->error) == OP_OK ||
+    return tcp_race_start(config->resolver, host->host, host->port, 0, &link->race, &link->error) ==
+               OP_OK ||
            fail(link);
 }
 

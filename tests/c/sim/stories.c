@@ -336,6 +336,108 @@ static void renewal_after_reset(void) {
     expect("20.0: renew a, a renewed");
 }
 
+/* --- slow connections --- */
+
+static int64_t elapsed_s(int64_t since_ns) {
+    return (clock_now_ns() - since_ns + NS_PER_S / 2) / NS_PER_S;
+}
+
+static int acquire_and_release(pawl_client *client, const pawl_acquire_options *options) {
+    pawl_lock *lock;
+    int code = pawl_acquire(client, "a", options, &lock, NULL);
+    return code ? code : pawl_release(lock, 1000, NULL);
+}
+
+static int call_acquire(pawl_client *client, int64_t wait_ms) {
+    return acquire_and_release(client, OPTIONS(.wait_ms = wait_ms));
+}
+
+static int call_wait(pawl_client *client, int64_t wait_ms) {
+    return call_acquire(client, wait_ms ? wait_ms : PAWL_FOREVER);
+}
+
+static int call_slots(pawl_client *client, int64_t wait_ms) {
+    return acquire_and_release(client, OPTIONS(.wait_ms = wait_ms, .slots = 3));
+}
+
+static int call_set(pawl_client *client, int64_t wait_ms) {
+    return acquire_and_release(client, OPTIONS(.wait_ms = wait_ms, WITH_B));
+}
+
+static int call_scan(pawl_client *client, int64_t wait_ms) {
+    return pawl_scan_slots(client, "a", 3, wait_ms, (char[4]){0}, NULL);
+}
+
+static void slow_connections(void) {
+    static int (*const calls[])(pawl_client *, int64_t) = {call_acquire, call_wait, call_slots,
+                                                           call_set, call_scan};
+    static const struct {
+        bool is_first;
+        int url_s;     /* the connect timeout, or 0 */
+        int caller_s;  /* the timeout, or 0 */
+        int connect_s; /* what the service needs */
+        int ends_s;    /* the call succeeds if this equals connect_s */
+    } cases[] = {
+        {true, 0, 0, 8, 8},    {true, 0, 0, 19, 19},  {true, 0, 0, 99, 20}, {true, 30, 0, 25, 25},
+        {true, 30, 0, 99, 30}, {true, 2, 0, 3, 2},    {true, 0, 10, 8, 8},  {true, 2, 10, 8, 8},
+        {true, 0, 6, 8, 6},    {true, 30, 6, 8, 6},   {false, 0, 0, 8, 5},  {false, 30, 0, 25, 25},
+        {false, 30, 6, 8, 6},  {false, 30, 10, 8, 8},
+    };
+
+    for (size_t call = 0; call < sizeof calls / sizeof *calls; call++) {
+        for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+            pawl_client *client;
+            if (client_open(recorded->service.ops, recorded->service.url->redacted, NULL, &client,
+                            NULL))
+                abort();
+            client->service.caps.connect_timeout_ms = cases[i].url_s * 1000;
+            connect_ms = 2;
+            if (!cases[i].is_first && pawl_connect(client, 0, NULL)) abort();
+            fault_reset_connections(network);
+            pass_ms(10);
+
+            connect_ms = cases[i].connect_s * 1000;
+            int64_t started_ns = clock_now_ns();
+            int code = calls[call](client, cases[i].caller_s * 1000);
+            int64_t took_s = elapsed_s(started_ns);
+            int expected = cases[i].ends_s == cases[i].connect_s ? PAWL_OK : PAWL_EUNREACHABLE;
+
+            connect_ms = 2;
+            pawl_close(client);
+            forget_entries();
+            if (code == expected && took_s == cases[i].ends_s) continue;
+            note("call %zu, case %zu: %s after %d s", call, i, code_name(code), (int)took_s);
+            expect("");
+        }
+    }
+}
+
+static void slow_start_with_followers(void) {
+    connect_ms = 8000;
+    start("a", TRY);
+    start("a", TRY);
+    start("a", OPTIONS(.wait_ms = 100));
+    pass_ms(9000);
+    expect("5.0: a failed (EUNREACHABLE)",
+           "8.0: acquire a, a granted, acquire a, a failed (EBUSY)");
+}
+
+static void refused_first_connection(void) {
+    recorded->service.caps.connect_timeout_ms = 30000;
+    fault_set_rate(network, FAULT_CONNECT, FAULT_REFUSED, 1000);
+    start("a", WAIT);
+    expect("0.0: a failed (EUNREACHABLE)");
+}
+
+static void slow_connection_of_holder(void) {
+    recorded->service.caps.connect_timeout_ms = 60000;
+    hold("a", TRY);
+    connect_ms = 40000;
+    fault_reset_connections(network);
+    pass_ms(60000);
+    expect("13.8: a degraded", "29.7: a lost (expired)");
+}
+
 static void renewal_of_broken_lock(void) {
     hold("a", TRY);
     hold("b", TRY);
@@ -1705,6 +1807,10 @@ static const struct story stories[] = {
     {"a blocking acquire schedules its renewal too", OWN_LEASES, renewal_after_blocking_acquire},
     {"a failed renewal is reported once, and retried with backoff", OWN_LEASES, renewal_backoff},
     {"renewals are retried until the deadline, and no longer", OWN_LEASES, renewal_deadline},
+    {"a caller or the URL limits a slow connection", OWN_LEASES, slow_connections},
+    {"a try behind another also waits for it", OWN_LEASES, slow_start_with_followers},
+    {"a refused connection fails at once", OWN_LEASES, refused_first_connection},
+    {"a connect timeout does not postpone a loss", OWN_LEASES, slow_connection_of_holder},
     {"a renewal without a reply is repeated on another connection", OWN_LEASES, renewal_hedge},
     {"a renewal is repeated at once after a reset", OWN_LEASES, renewal_after_reset},
     {"a rejected renewal loses only its own lock", OWN_LEASES, renewal_of_broken_lock},

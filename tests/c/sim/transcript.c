@@ -23,6 +23,7 @@ pawl_client *rival;
 struct host client_host;
 struct fault *network;
 struct lock_ops client_ops;
+int64_t connect_ms;
 int64_t rtt_ms;
 bool records_watches;
 char last_message[512];
@@ -279,7 +280,7 @@ static const struct backend_ops *make_backend(enum story_service service) {
 
 static int64_t one_way_ns(enum fault_op op, void *data) {
     (void)data;
-    return op == FAULT_CONNECT ? NS_PER_MS : rtt_ms * NS_PER_MS / 2;
+    return (op == FAULT_CONNECT ? connect_ms : rtt_ms) * NS_PER_MS / 2;
 }
 
 static bool network_must_wake(void *wake_ns) {
@@ -327,7 +328,7 @@ static bool passes(const struct story *story, uint64_t seed) {
     story_failed = story_ended = records_watches = false;
     *transcript = *last_message = 0;
     n_scripts = 0;
-    rtt_ms = 2;
+    rtt_ms = connect_ms = 2;
 
     virtual_set_ns(START_NS);
     mem_clock = virtual_true_ns;

@@ -31,6 +31,7 @@ extern struct host client_host;
 extern struct fault *network;
 extern struct lock_ops client_ops; /* of `recorded`; a story may add optional operations */
 extern int64_t rtt_ms;
+extern int64_t connect_ms; /* how long each new connection takes */
 extern bool records_watches;
 extern char last_message[512]; /* of the latest event that had one */
 

@@ -85,9 +85,35 @@ static void test_failed_poll_reports_every_descriptor(void **state) {
     poller_close(&machine.fd);
 }
 
+static void assert_turn(struct turns *turns, int index, int64_t at_most_s, bool times_out) {
+    assert_true(turns_next(turns));
+    assert_int_equal(turns->index, index);
+
+    int64_t left_ns = turns->deadline.at_ns - clock_now_ns();
+    assert_true(left_ns <= at_most_s * NS_PER_S && left_ns > (at_most_s - 5) * NS_PER_S);
+    if (times_out) turns->deadline.at_ns = 0;
+}
+
+static void test_long_deadline_does_not_delay_the_next_server(void **state) {
+    (void)state;
+    struct turns turns = turns_start(3, in_a_minute());
+    assert_turn(&turns, 0, 2, true);
+    assert_turn(&turns, 1, 3, false);
+    assert_turn(&turns, 2, 5, true);
+    assert_turn(&turns, 0, 30, true);
+    assert_turn(&turns, 2, 60, true);
+    assert_false(turns_next(&turns));
+
+    turns = turns_start(2, in_a_minute());
+    assert_turn(&turns, 0, 3, false);
+    assert_turn(&turns, 1, 60, false);
+    assert_false(turns_next(&turns));
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_condition_then_cancellation_then_input_then_deadline),
+        cmocka_unit_test(test_long_deadline_does_not_delay_the_next_server),
         cmocka_unit_test(test_full_set_requests_a_wakeup),
         cmocka_unit_test(test_failed_poll_reports_every_descriptor),
     };

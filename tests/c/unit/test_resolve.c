@@ -117,14 +117,46 @@ static void test_ip_addresses_need_no_lookup(void **data) {
     (void)data;
     struct address_list found;
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(resolve("127.0.0.1", 80, within(0, -1), &found, &error), OP_OK);
+    assert_int_equal(resolve(NULL, "127.0.0.1", 80, within(0, -1), &found, &error), OP_OK);
     assert_int_equal(found.n, 1);
     assert_int_equal(family(&found, 0), AF_INET);
     assert_int_equal(ntohs(((struct sockaddr_in *)&found.address[0])->sin_port), 80);
-    assert_int_equal(resolve("::1", 65535, within(0, -1), &found, &error), OP_OK);
+    assert_int_equal(resolve(NULL, "::1", 65535, within(0, -1), &found, &error), OP_OK);
     assert_int_equal(family(&found, 0), AF_INET6);
     assert_int_equal(lookups, 0);
     assert_results_freed(0);
+}
+
+/* The first lookup is abandoned, and its answer serves the next attempt, but no later one. */
+static void test_late_answer_is_used_once(void **data) {
+    (void)data;
+    struct resolver *resolver = resolver_new();
+    struct address_list found;
+    struct resolution next;
+    char host[256];
+    int first_gate = gate = eventfd(0, EFD_CLOEXEC);
+    fake_addresses = "127.0.0.1";
+    assert_int_equal(resolve(resolver, "db.example", 1, within(600, -1), &found, NULL), OP_FAILED);
+    assert_true(resolver_find_unanswered(resolver, clock_now_ns(), host));
+    assert_string_equal(host, "db.example");
+    while (lookups == 0)
+        poll(NULL, 0, 1);
+
+    gate = eventfd(0, EFD_CLOEXEC);
+    assert_true(resolution_start(&next, resolver, "db.example", 1, NULL));
+    assert_non_null(next.earlier);
+    eventfd_write(first_gate, 1);
+    clock_wait_fd(next.earlier->done_fd, POLLIN, INT64_MAX, -1);
+    assert_true(resolution_is_done(&next));
+    assert_int_equal(resolution_result(&next, &found, NULL), OP_OK);
+    resolution_end(&next);
+    assert_false(resolver_find_unanswered(resolver, clock_now_ns(), host));
+
+    assert_int_equal(resolve(resolver, "db.example", 1, within(10, -1), &found, NULL), OP_FAILED);
+    open_gate();
+    resolver_free(resolver);
+    assert_results_freed(3);
+    close(first_gate);
 }
 
 static void test_blocked_lookup_times_out(void **data) {
@@ -134,7 +166,7 @@ static void test_blocked_lookup_times_out(void **data) {
     gate = eventfd(0, EFD_CLOEXEC);
     fake_addresses = "127.0.0.1";
     int64_t started_ns = clock_now_ns();
-    assert_int_equal(resolve("db.example", 1, within(60, -1), &found, &error), OP_FAILED);
+    assert_int_equal(resolve(NULL, "db.example", 1, within(60, -1), &found, &error), OP_FAILED);
 
     int64_t elapsed_ns = clock_now_ns() - started_ns;
     /* The call timed out while the lookup was still blocked. */
@@ -158,7 +190,8 @@ static void test_lookup_can_be_cancelled(void **data) {
     int cancel = eventfd(1, EFD_CLOEXEC);
     gate = eventfd(0, EFD_CLOEXEC);
     fake_addresses = "127.0.0.1";
-    assert_int_equal(resolve("db.example", 1, within(60000, cancel), &found, &error), OP_FAILED);
+    assert_int_equal(resolve(NULL, "db.example", 1, within(60000, cancel), &found, &error),
+                     OP_FAILED);
     assert_int_equal(error.code, PAWL_ECANCELLED);
 
     open_gate();
@@ -174,7 +207,7 @@ static void test_abandoned_lookups_free_their_results(void **data) {
 
     for (int i = 0; i < 50; i++) {
         struct address_list found;
-        assert_int_equal(resolve("db.example", 1, within(0, -1), &found, NULL), OP_FAILED);
+        assert_int_equal(resolve(NULL, "db.example", 1, within(0, -1), &found, NULL), OP_FAILED);
     }
 
     open_gate();
@@ -186,7 +219,8 @@ static void test_unknown_host_is_named_in_the_error(void **data) {
     (void)data;
     struct address_list found;
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(resolve("nosuch.example", 1, within(10000, -1), &found, &error), OP_FAILED);
+    assert_int_equal(resolve(NULL, "nosuch.example", 1, within(10000, -1), &found, &error),
+                     OP_FAILED);
     assert_int_equal(error.code, PAWL_EUNREACHABLE);
     assert_non_null(strstr(error.message, "nosuch.example"));
     assert_non_null(strstr(error.message, gai_strerror(EAI_NONAME)));
@@ -197,7 +231,7 @@ static void test_excess_addresses_are_dropped(void **data) {
     struct address_list found;
     fake_addresses =
         "10.0.0.1,10.0.0.2,10.0.0.3,10.0.0.4,10.0.0.5,10.0.0.6,10.0.0.7,::1,10.0.0.9,10.0.0.10";
-    assert_int_equal(resolve("db.example", 1, within(10000, -1), &found, NULL), OP_OK);
+    assert_int_equal(resolve(NULL, "db.example", 1, within(10000, -1), &found, NULL), OP_OK);
     assert_int_equal(found.n, RESOLVE_MAX);
     assert_int_equal(family(&found, 6), AF_INET);
     assert_int_equal(family(&found, 7), AF_INET6);
@@ -376,6 +410,7 @@ static void test_ipv6_loopback_is_this_machine(void **data) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup(test_ip_addresses_need_no_lookup, setup),
+        cmocka_unit_test_setup(test_late_answer_is_used_once, setup),
         cmocka_unit_test_setup(test_blocked_lookup_times_out, setup),
         cmocka_unit_test_setup(test_lookup_can_be_cancelled, setup),
         cmocka_unit_test_setup(test_ipv6_loopback_is_this_machine, setup),

@@ -432,6 +432,40 @@ static void test_tls_parameters_select_tls_for_every_redis_scheme(void **state) 
     }
 }
 
+static void test_connect_timeout_is_applied_or_refused(void **state) {
+    (void)state;
+    static const struct {
+        const char *url;
+        int64_t ms; /* -1 if the URL is refused */
+    } cases[] = {
+        {"redis://h", 0},
+        {"redis://h?connect_timeout=30", 30000},
+        {"redis://h?connect_timeout=0", CONNECT_TIMEOUT_MAX_MS},
+        {"redis://h?connect_timeout=soon", -1},
+        {"redis://h?connect_timeout=1&dial_timeout=2", -1},
+        {"redis://h?connectTimeout=250", 250},
+        {"redis+sentinel://h/m?socket_connect_timeout=0.5", 500},
+        {"redlock://a,b,c?dial_timeout=1m", 60000},
+        {"mysql://h/d?connect_timeout=30", 30000},
+        {"mysql://h/d?connection_timeout=30", 30000},
+        {"jdbc:mysql://h/d?connectTimeout=30000&socketTimeout=1", 30000},
+        {"mysql://h/d?timeout=30s", 30000},
+        {"mysql://h/d?timeout=5000", -1},
+        {"mysql://h/d?connectionTimeout=30", -1},
+        {"mysql://h/d?connect-timeout=30", -1},
+        {"mysql://h/d?loginTimeout=30", -1},
+        {"etcd://h?dial_timeout=7s", 7000},
+        {"kubernetes:?connect_timeout=7", 7000},
+    };
+
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        struct url *url = NULL;
+        int64_t ms = url_parse(cases[i].url, &url, NULL) ? -1 : url->connect_timeout_ms;
+        if (ms != cases[i].ms) fail_msg("%s: %lld ms", cases[i].url, (long long)ms);
+        url_free(url);
+    }
+}
+
 static void test_password_may_resemble_a_parameter(void **data) {
     (void)data;
     struct url *url;
@@ -447,6 +481,7 @@ static void test_password_may_resemble_a_parameter(void **data) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_connect_timeout_is_applied_or_refused),
         cmocka_unit_test(test_tls_parameters_select_tls_for_every_redis_scheme),
         cmocka_unit_test(test_file_urls_have_a_path_and_no_host),
         cmocka_unit_test(test_credentials_hosts_and_ports_are_parsed),

@@ -242,7 +242,10 @@ class Client(BaseClient):
         return [Entry(*fields) for fields in entries]
 
     def connect(self) -> None:
-        """Check that the service replies within 5 seconds. Other calls connect on demand."""
+        """Check that the service replies. Other calls connect on demand.
+
+        The first connection may take 20 seconds, or the URL's `connect_timeout`.
+        """
         call(_native.connect, self._session().handle)
 
     def close(self) -> None:

@@ -109,7 +109,10 @@ public final class Client implements AutoCloseable {
     password.start(options.password, handle);
   }
 
-  /** Checks that the service replies within 5 seconds. Other calls connect on demand. */
+  /**
+   * Checks that the service replies. Other calls connect on demand. The first connection may take
+   * 20 seconds, or the URL's {@code connect_timeout}.
+   */
   public void connect() {
     handle.runBlocking(Native::connect);
   }

@@ -71,7 +71,7 @@ public sealed class LockView implements Grant permits Held {
     if (!isHeld()) handle.run(Native::explain);
   }
 
-  /** Like {@link #check}, but asks the service. Waits up to 5 seconds. */
+  /** Like {@link #check}, but asks the service. Waits up to 5 seconds for the reply. */
   public void verify() {
     handle.runBlocking(Native::verify);
   }
