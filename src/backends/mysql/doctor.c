@@ -53,14 +53,16 @@ enum op_result sql_doctor(struct backend_conn *conn, doctor_report_fn *report, v
 
     for (size_t i = 0; i < sizeof checks / sizeof *checks; i++) {
         struct doctor_finding finding = checks[i].finding;
-        enum op_result result = sql_run(session, deadline, error, "SELECT %s, %s FOR UPDATE",
-                                        finding.observed, checks[i].is_bad);
+        enum op_result result =
+            sql_query(session, "1SN", deadline, error, "SELECT %s, %s FOR UPDATE", finding.observed,
+                      checks[i].is_bad);
         if (result != OP_OK) return result;
 
-        MYSQL_ROW row = sql_next_row(session, 2);
-        finding.observed = row ? row[0] : "unknown";
-        if (!row || strcmp(row[1], "0") == 0) {
-            finding.level = row ? PAWL_CHECK_OK : PAWL_CHECK_SKIPPED;
+        MYSQL_ROW row = sql_next_row(session);
+        bool is_known = row[0] && row[1];
+        finding.observed = is_known ? row[0] : "unknown";
+        if (!is_known || strcmp(row[1], "0") == 0) {
+            finding.level = is_known ? PAWL_CHECK_OK : PAWL_CHECK_SKIPPED;
             finding.reason = finding.fix = "";
         }
         report(&finding, data);

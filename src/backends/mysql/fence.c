@@ -21,9 +21,9 @@ static int to_code(struct fence_store *store, enum op_result result) {
 }
 
 /* Runs a statement and returns a PAWL_* code. */
-#define RUN(store, ...)                                                                            \
-    to_code(store, sql_run(blocking_session_of((store)->conn), (store)->deadline, &(store)->error, \
-                           __VA_ARGS__))
+#define RUN(store, shape, ...)                                                                     \
+    to_code(store, sql_query(blocking_session_of((store)->conn), shape, (store)->deadline,         \
+                             &(store)->error, __VA_ARGS__))
 
 /* Waits for the transactions that have passed the fence, because they have locked its row. */
 static int change(struct fence_store *store, const char *text, const struct fence *claim) {
@@ -37,7 +37,7 @@ static int change(struct fence_store *store, const char *text, const struct fenc
     session->row_wait = ROW_WAIT_DEFAULT;
     int code;
     do
-        code = RUN(store, "%s", sql);
+        code = RUN(store, NULL, "%s", sql);
     while (code && mariadb.mysql_errno(session->mysql) == ER_LOCK_WAIT_TIMEOUT &&
            !sql_is_closed(session));
     session->row_wait = ROW_WAIT_SHORT;
@@ -67,13 +67,13 @@ static int reset(struct fence_store *store, const struct fence *claim) {
 
 /* The read takes no locks, so it waits for no transaction. */
 static int list(struct fence_store *store, struct fence_page *page) {
-    int code = RUN(store,
+    int code = RUN(store, "*sinssn",
                    "SELECT name, token, IFNULL(used_at, 0), IFNULL(backend, X''), HEX(name), "
                    "UNIX_TIMESTAMP() FROM pawl_fence WHERE name %s X'%s' ORDER BY name LIMIT %d",
                    page->lock ? "=" : ">", page->lock ? SQL_HEX(page->lock) : page->cursor,
                    FENCE_PAGE_SIZE);
 
-    for (MYSQL_ROW row; !code && (row = sql_next_row(blocking_session_of(store->conn), 6));) {
+    for (MYSQL_ROW row; !code && (row = sql_next_row(blocking_session_of(store->conn)));) {
         if (!fence_page_add(page, row[0], atoll(row[1]), atoll(row[2]) * 1000, NULL, row[3]))
             return error_set(&store->error, PAWL_EINTERNAL, NULL, "out of memory");
         snprintf(page->cursor, sizeof page->cursor, "%s", row[4]);
@@ -93,7 +93,7 @@ static int remove_old(struct fence_store *store, const struct fence_page *page, 
     for (int i = 0; i < page->n; i++)
         end += sprintf(end, "%sX'%s'", i ? "," : "", SQL_HEX(page->fences[i].lock));
 
-    int code = RUN(store,
+    int code = RUN(store, NULL,
                    "DELETE pawl_fence FROM (SELECT name FROM pawl_fence FORCE INDEX (PRIMARY) "
                    "WHERE name IN (%s) AND used_at < %" PRId64 " LIMIT %d FOR UPDATE SKIP LOCKED) "
                    "old STRAIGHT_JOIN pawl_fence FORCE INDEX (PRIMARY) "
@@ -135,12 +135,12 @@ enum op_result sql_update_period(struct backend_conn *conn, struct period_update
             name, update->length_s, update->token, text, PERIOD_KEEP_S, update->text != NULL,
             highest, text, highest, PERIOD_KEEP_S, highest, update->token);
     if (result == OP_OK)
-        result = sql_run(session, deadline, error,
-                         "SELECT token, record FROM pawl_period WHERE " IS_RECORD " FOR UPDATE",
-                         name, update->length_s);
+        result = sql_query(session, "?is", deadline, error,
+                           "SELECT token, record FROM pawl_period WHERE " IS_RECORD " FOR UPDATE",
+                           name, update->length_s);
     if (result != OP_OK) return result;
 
-    MYSQL_ROW row = sql_next_row(session, 2);
+    MYSQL_ROW row = sql_next_row(session);
     snprintf(update->stored, sizeof update->stored, "%s", row ? row[1] : "");
     return row && atoll(row[0]) == update->token ? OP_OK : OP_REJECTED;
 }

@@ -12,7 +12,7 @@ if 'etcd' in get_option('backends')
       'etcd_notify_cancel_watch']]}
 endif
 if 'mysql' in get_option('backends')
-  dialogues += {'mysql': [mysql_module, mysql_deps, [], ['sql_run', 'sql_run_prepared',
+  dialogues += {'mysql': [mysql_module, mysql_deps, [], ['sql_query', 'sql_run_prepared',
       'sql_next_row', 'sql_is_closed', 'sql_connect', 'sql_connect_to_schema', 'sql_disconnect']]}
 endif
 if 'postgresql' in get_option('backends')

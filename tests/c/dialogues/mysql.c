@@ -33,6 +33,11 @@ static unsigned long long get_insert_id(MYSQL *mysql) {
     return insert_id;
 }
 
+static int get_socket(MYSQL *mysql) {
+    (void)mysql;
+    return -1;
+}
+
 static unsigned get_error_number(MYSQL *mysql) {
     (void)mysql;
     return error_number;
@@ -83,18 +88,19 @@ static enum op_result exchange(const struct blocking_session *session, const cha
 }
 
 /* The linker redirects these functions here. */
-__typeof__(sql_run) __wrap_sql_run __attribute__((format(printf, 4, 5)));
+__typeof__(sql_query) __wrap_sql_query __attribute__((format(printf, 5, 6)));
 __typeof__(sql_run_prepared) __wrap_sql_run_prepared;
 __typeof__(sql_next_row) __wrap_sql_next_row;
 __typeof__(sql_is_closed) __wrap_sql_is_closed;
 __typeof__(sql_connect) __wrap_sql_connect, __wrap_sql_connect_to_schema;
 __typeof__(sql_disconnect) __wrap_sql_disconnect;
 
-enum op_result __wrap_sql_run(struct blocking_session *session, struct deadline deadline,
-                              pawl_error *error, const char *format, ...) {
+enum op_result __wrap_sql_query(struct blocking_session *session, const char *shape,
+                                struct deadline deadline, pawl_error *error, const char *format,
+                                ...) {
     static char sql[STATEMENT_SIZE];
     char values[LINE_SIZE] = "";
-    (void)deadline;
+    (void)shape, (void)deadline;
 
     va_list arguments;
     va_start(arguments, format);
@@ -119,7 +125,7 @@ enum op_result __wrap_sql_run_prepared(struct blocking_session *session, struct 
     return exchange(session, sql, values, error);
 }
 
-MYSQL_ROW __wrap_sql_next_row(struct blocking_session *session, unsigned n_columns) {
+MYSQL_ROW __wrap_sql_next_row(struct blocking_session *session) {
     static char *columns[COLUMNS_MAX];
     unsigned n = 0;
     (void)session;
@@ -127,7 +133,7 @@ MYSQL_ROW __wrap_sql_next_row(struct blocking_session *session, unsigned n_colum
 
     for (char *row = next_word(&rows); row && n < COLUMNS_MAX; n++)
         columns[n] = strsep(&row, ",");
-    return n == n_columns ? columns : NULL;
+    return columns;
 }
 
 bool __wrap_sql_is_closed(const struct blocking_session *session) {
@@ -141,8 +147,10 @@ enum op_result __wrap_sql_connect(struct blocking_config *config, struct deadlin
     mariadb.mysql_affected_rows = get_affected_rows;
     mariadb.mysql_insert_id = get_insert_id;
     mariadb.mysql_errno = get_error_number;
+    mariadb.mysql_get_socket = get_socket;
     is_closed = false;
-    the_session = (struct blocking_session){.is_mariadb = strstr(config->url->redacted, "mariadb"),
+    the_session = (struct blocking_session){.config = config,
+                                            .is_mariadb = strstr(config->url->redacted, "mariadb"),
                                             .row_wait = ROW_WAIT_SHORT};
     *ret = &the_session;
     return OP_OK;
