@@ -54,12 +54,58 @@ const char *kube_text(const json_t *object, const char *key) {
     return text ? text : "";
 }
 
+static bool parse_time(const char *text, struct tm *ret) {
+    return sscanf(text, "%4d-%2d-%2dT%2d:%2d:%2d", &ret->tm_year, &ret->tm_mon, &ret->tm_mday,
+                  &ret->tm_hour, &ret->tm_min, &ret->tm_sec) == 6;
+}
+
+/* The server writes a zero time as null. */
+static bool is_optional_time(const json_t *object, const char *key) {
+    const json_t *value = json_object_get(object, key);
+    return !value || json_is_null(value) || parse_time(kube_text(object, key), &(struct tm){0});
+}
+
+static bool fits_int32(json_int_t number) {
+    return number >= INT32_MIN && number <= INT32_MAX;
+}
+
+static bool has_valid_writes(json_t *writes) {
+    for (size_t i = 0; i < json_array_size(writes); i++) {
+        const json_t *write = json_array_get(writes, i);
+        if (!json_is_object(write) || !is_optional_time(write, "time")) return false;
+    }
+    return !writes || json_is_array(writes);
+}
+
+static bool has_only_strings(json_t *map) {
+    for (void *entry = json_object_iter(map); entry; entry = json_object_iter_next(map, entry))
+        if (!json_is_string(json_object_iter_value(entry))) return false;
+    return !map || json_is_object(map);
+}
+
+/* In the format of json_unpack, "s:" is a required member and "s?" an optional one. */
+bool kube_lease_is_valid(json_t *object) {
+    const char *name, *version, *identity;
+    json_t *metadata = json_object_get(object, "metadata"), *spec = json_object_get(object, "spec");
+    json_t *annotations = NULL, *writes = NULL;
+    json_int_t duration_s = 0, transitions = 0;
+
+    if (json_unpack(metadata, "{s:s s:s s?o s?o}", "name", &name, "resourceVersion", &version,
+                    "annotations", &annotations, "managedFields", &writes) != 0 ||
+        json_unpack(spec, "{s?s s?I s?I}", "holderIdentity", &identity, "leaseDurationSeconds",
+                    &duration_s, "leaseTransitions", &transitions) != 0)
+        return false;
+
+    return *version && has_only_strings(annotations) && has_valid_writes(writes) &&
+           is_optional_time(metadata, "creationTimestamp") &&
+           is_optional_time(spec, "acquireTime") && is_optional_time(spec, "renewTime") &&
+           fits_int32(duration_s) && fits_int32(transitions);
+}
+
 /* The API server writes all times in UTC. */
 static int64_t get_time(const json_t *object, const char *key) {
     struct tm date = {0};
-    if (sscanf(kube_text(object, key), "%4d-%2d-%2dT%2d:%2d:%2d", &date.tm_year, &date.tm_mon,
-               &date.tm_mday, &date.tm_hour, &date.tm_min, &date.tm_sec) != 6)
-        return 0;
+    if (!parse_time(kube_text(object, key), &date)) return 0;
 
     date.tm_year -= 1900;
     date.tm_mon--;

@@ -48,6 +48,10 @@ json_t *kube_lease_new(const char *lease_name);
 /* Returns a string member, or "" if there is none. */
 const char *kube_text(const json_t *object, const char *key);
 
+/* Returns whether `object` is a stored Lease, in which each field that pawl reads has the right
+ * type. A field of another type would read as absent, and so the Lease as free. */
+bool kube_lease_is_valid(json_t *object);
+
 void kube_lease_decode(const json_t *object, struct kube_lease *ret);
 
 /* The following functions keep all fields that they do not know. `now_s` is the server's time. They
