@@ -264,7 +264,10 @@ static void handle_message(struct etcd_task *task, const struct grpc_reply *repl
 
     ProtobufCMessage *message =
         protobuf_c_message_unpack(task->method->reply_type, NULL, reply->size, reply->body);
-    if (!message) {
+    const struct etcd_method *method = task->method;
+    if (!message || (method->is_valid_reply &&
+                     !method->is_valid_reply(message, task->packed, task->packed_size))) {
+        protobuf_c_message_free_unpacked(message, NULL);
         etcd_task_protocol_error(task);
         return;
     }

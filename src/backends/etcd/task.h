@@ -25,6 +25,8 @@ struct etcd_method {
     const char *path;
     const ProtobufCMessageDescriptor *reply_type;
     int expected_status; /* This gRPC error reaches the handler, as a NULL reply. */
+    /* Optional. No handler sees a reply for which this returns false. */
+    bool (*is_valid_reply)(const void *reply, const void *packed_request, size_t size);
 };
 
 /* The newest state of the store that a connection has seen. See etcd_check_header. */

@@ -1,12 +1,10 @@
 #include "backends/etcd/txn.h"
+#include "base/token.h"
 #include "os/random.h"
 #include <assert.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
-
-const struct etcd_method etcd_txn = {"/etcdserverpb.KV/Txn", &pb__txn_response__descriptor,
-                                     GRPC_OK};
 
 void lock_keys_for_name(const struct backend *backend, const char *name, size_t length,
                         struct lock_keys *ret) {
@@ -181,9 +179,51 @@ void txn_send(struct etcd_task *task, const struct txn *txn, etcd_reply_fn *on_r
     etcd_task_send(task, &etcd_txn, &txn->request.base, on_reply);
 }
 
+/* Revisions are added to the token base, so larger ones could overflow. */
+static bool is_revision(int64_t number) {
+    return number >= 0 && number <= (int64_t)TOKEN_MAX;
+}
+
+static bool result_matches(const Pb__ResponseOp *result, const Pb__RequestOp *op) {
+    /* The two messages give the same number to each kind of operation. */
+    if ((int)result->response_case != (int)op->request_case) return false;
+    if (op->request_case != PB__REQUEST_OP__REQUEST_REQUEST_RANGE) return true;
+
+    const Pb__RangeResponse *range = result->response_range;
+    for (size_t i = 0; i < range->n_kvs; i++) {
+        const Pb__KeyValue *kv = range->kvs[i];
+        if (kv->create_revision == 0 || !is_revision(kv->create_revision) ||
+            !is_revision(kv->mod_revision))
+            return false;
+    }
+
+    int64_t limit = op->request_range->range_end.len ? op->request_range->limit : 1;
+    return limit == 0 || range->n_kvs <= (size_t)limit;
+}
+
+/* A reply must have a plausible result for each operation in the branch that it reports. A missing
+ * result would read as a missing key. */
+static bool is_valid_reply(const void *reply, const void *packed, size_t size) {
+    const Pb__TxnResponse *response = reply;
+    Pb__TxnRequest *request = pb__txn_request__unpack(NULL, size, packed);
+    if (!request) return false;
+
+    Pb__RequestOp **ops = response->succeeded ? request->success : request->failure;
+    size_t n_ops = response->succeeded ? request->n_success : request->n_failure;
+    bool matches = response->n_responses == n_ops;
+    for (size_t i = 0; matches && i < n_ops; i++)
+        matches = result_matches(response->responses[i], ops[i]);
+
+    pb__txn_request__free_unpacked(request, NULL);
+    return matches;
+}
+
+const struct etcd_method etcd_txn = {"/etcdserverpb.KV/Txn", &pb__txn_response__descriptor, GRPC_OK,
+                                     is_valid_reply};
+
 bool etcd_check_header(struct etcd_task *task, const Pb__Header *header) {
     struct backend_conn *conn = task->conn;
-    if (!header || header->revision < 0) {
+    if (!header || !is_revision(header->revision)) {
         etcd_task_protocol_error(task);
         return false;
     }
