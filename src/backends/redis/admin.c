@@ -114,6 +114,11 @@ static void emit_readers(struct listing *listing, struct lock_state *state) {
 
     AUTO_REPLY reply = NULL;
     if (redis_run(listing->conn, &command, &reply) != OP_OK) return;
+    if (reply->type != REDIS_REPLY_ARRAY || reply->elements % 2 != 0) {
+        redis_protocol_error(listing->conn, &state->error);
+        return;
+    }
+
     for (size_t i = 0; i + 1 < reply->elements; i += 2)
         emit_holder(listing, state->name, reply->element[i], reply->element[i + 1]->integer, true);
 }
@@ -126,7 +131,8 @@ static bool emit_lock_state(struct listing *listing, struct lock_state *state) {
     AUTO_REPLY queue = state->queue.reply;
     if (state->error.code) return false;
 
-    if (ttl->type != REDIS_REPLY_INTEGER || queue->type != REDIS_REPLY_ARRAY) {
+    bool is_value = value->type == REDIS_REPLY_STRING || value->type == REDIS_REPLY_NIL;
+    if (!is_value || ttl->type != REDIS_REPLY_INTEGER || queue->type != REDIS_REPLY_ARRAY) {
         redis_protocol_error(listing->conn, &state->error);
         return false;
     }
@@ -207,8 +213,7 @@ static enum op_result list_node(struct listing *listing, struct redis_node *node
                                     "COUNT", SCAN_PAGE_SIZE, NULL};
         enum op_result result = redis_run_argv(listing->conn, command, argv, &reply);
         if (result != OP_OK) return result;
-        if (reply->type != REDIS_REPLY_ARRAY || reply->elements != 2 || !reply->element[0]->str)
-            return redis_protocol_error(listing->conn, error);
+        if (!resp_is_array_of(reply, "sa")) return redis_protocol_error(listing->conn, error);
 
         snprintf(cursor, sizeof cursor, "%s", reply->element[0]->str);
         result = list_page(listing, reply->element[1], error);

@@ -65,7 +65,8 @@ static int change(struct fence_store *store, const char *operation, const struct
     AUTO_REPLY reply = request.result.reply;
     int code = check_result(store, &request, REDIS_REPLY_STRING);
     if (code || strcmp(reply->str, "ok") == 0) return code;
-    return strcmp(reply->str, "local") == 0 ? PAWL_GWRONGLOCK : PAWL_GSTALE;
+    if (strcmp(reply->str, "local") == 0) return PAWL_GWRONGLOCK;
+    return strcmp(reply->str, "stale") == 0 ? PAWL_GSTALE : protocol_error(store);
 }
 
 static int seal(struct fence_store *store, const struct fence *claim) {
@@ -108,8 +109,9 @@ static bool lock_of_key(const char *key, char ret[FENCE_NAME_MAX + 1]) {
     return strcmp(expected, key) == 0;
 }
 
-static int64_t number_in(const redisReply *field) {
-    return field->str ? atoll(field->str) : 0;
+/* Returns 0, which means unknown, for a field that is missing or damaged. */
+static int64_t seconds_as_ms(const redisReply *field) {
+    return shape_admits_value("1n", 0, field->str) ? atoll(field->str) * 1000 : 0;
 }
 
 static int read_fences(struct fence_store *store, struct pipelined requests[], size_t n,
@@ -124,11 +126,11 @@ static int read_fences(struct fence_store *store, struct pipelined requests[], s
         AUTO_REPLY reply = requests[i].result.reply;
         char lock[FENCE_NAME_MAX + 1];
         if (!code) code = check_result(store, &requests[i], REDIS_REPLY_ARRAY);
-        if (!code && reply->elements != 3) code = protocol_error(store);
+        if (!code && !resp_is_array_of(reply, "SSS")) code = protocol_error(store);
         if (code || !reply->element[0]->str || !lock_of_key(requests[i].key, lock)) continue;
 
-        if (!fence_page_add(page, lock, number_in(reply->element[0]),
-                            number_in(reply->element[1]) * 1000, NULL, reply->element[2]->str))
+        if (!fence_page_add(page, lock, atoll(reply->element[0]->str),
+                            seconds_as_ms(reply->element[1]), NULL, reply->element[2]->str))
             code = out_of_memory(store);
     }
     return code;
@@ -146,8 +148,7 @@ static int scan_node(struct fence_store *store, struct redis_node *node, struct 
                                 NULL};
     AUTO_REPLY reply = NULL;
     if (redis_run_argv(store->conn, command, argv, &reply) != OP_OK) return store->error.code;
-    if (reply->type != REDIS_REPLY_ARRAY || reply->elements != 2 || !reply->element[0]->str)
-        return protocol_error(store);
+    if (!resp_is_array_of(reply, "sa")) return protocol_error(store);
     snprintf(page->cursor, sizeof page->cursor, "%s", reply->element[0]->str);
 
     const redisReply *keys = reply->element[1];
@@ -173,9 +174,9 @@ static int64_t read_clock_ms(struct fence_store *store) {
                                           .error = &ignored};
     AUTO_REPLY reply = NULL;
     if (redis_run_argv(store->conn, command, (const char *const[]){"TIME", NULL}, &reply) ||
-        reply->elements != 2)
+        !resp_is_array_of(reply, "nn"))
         return clock_wall_us() / 1000;
-    return number_in(reply->element[0]) * 1000;
+    return seconds_as_ms(reply->element[0]);
 }
 
 static int list(struct fence_store *store, struct fence_page *page) {
@@ -235,7 +236,7 @@ enum op_result redis_update_period(struct backend_conn *conn, struct period_upda
     redis_require_primary(conn);
     enum op_result result = redis_run_argv(conn, command, argv, &reply);
     if (result != OP_OK) return result;
-    if (reply->elements != 2 || !reply->element[1]->str) return redis_protocol_error(conn, error);
+    if (!resp_is_array_of(reply, "is")) return redis_protocol_error(conn, error);
 
     snprintf(update->stored, sizeof update->stored, "%s", reply->element[1]->str);
     return reply->element[0]->integer ? OP_OK : OP_REJECTED;

@@ -2,6 +2,7 @@
 #include "backends/redis/conn.h"
 #include "backends/redis/keys.h"
 #include "base/holder_info.h"
+#include "base/token.h"
 #include "net/resp/errors.h"
 #include "os/clock.h"
 #include "os/random.h"
@@ -135,8 +136,7 @@ static int64_t retry_delay_ms(int64_t remaining_ms, int64_t position, bool forei
 static enum op_result parse_busy_reply(const struct redis_result *result, struct call *call) {
     const redisReply *reply = result->reply;
     struct lock_busy_info *ret = &call->busy;
-    if (reply->type != REDIS_REPLY_ARRAY || reply->elements != 3)
-        return redis_protocol_error(result->conn, &call->error);
+    if (!resp_is_array_of(reply, "iiS")) return redis_protocol_error(result->conn, &call->error);
 
     int64_t remaining_ms = reply->element[0]->integer;
     int64_t position = reply->element[1]->integer;
@@ -211,7 +211,8 @@ static void add_options_arg(struct lock_call *script, const struct backend *back
 /* Returns the token, or 0 if the reply has none. */
 static uint64_t parse_grant_reply(const struct redis_result *result, struct call *call) {
     struct backend_conn *conn = result->conn;
-    if (result->reply->len < RESP_TOKEN_LEN) return 0;
+    for (int i = 0; i < RESP_TOKEN_LEN; i++)
+        if (result->reply->str[i] < '0' || result->reply->str[i] > '9') return 0;
 
     const char *note = result->reply->str + RESP_TOKEN_LEN;
     conn->saw_clock_rule = *note != '\0';
@@ -220,7 +221,9 @@ static uint64_t parse_grant_reply(const struct redis_result *result, struct call
                  "%s: cannot read the server's identity with INFO, so all locks with this prefix "
                  "now use the weaker clock rule for tokens; see pawl doctor",
                  result->node->link.name);
-    return resp_parse_digits(result->reply->str, RESP_TOKEN_LEN);
+
+    uint64_t token = resp_parse_digits(result->reply->str, RESP_TOKEN_LEN);
+    return token <= TOKEN_MAX ? token : 0;
 }
 
 static void on_granted(const struct redis_result *result, struct call *call) {
@@ -252,7 +255,7 @@ static void on_acquire(struct redis_result *result, void *data) {
         call_complete(call, state->granted ? OP_INDETERMINATE : result->status);
     else if (result->reply->type == REDIS_REPLY_STRING)
         on_granted(result, call);
-    else if (call->replaced && result->reply->type == REDIS_REPLY_INTEGER)
+    else if (call->replaced && resp_is_code(result->reply, 0))
         call_complete(call, OP_REJECTED);
     else
         call_complete(call, parse_busy_reply(result, call));
@@ -299,9 +302,8 @@ enum op_result redis_break(struct backend_conn *conn, const struct lock_request 
     AUTO_REPLY reply = NULL;
     enum op_result result = redis_run(conn, &call.command, &reply);
     if (result != OP_OK) return result;
-    if (reply->type == REDIS_REPLY_INTEGER) return OP_REJECTED;
-    if (reply->type != REDIS_REPLY_ARRAY || reply->elements != 2 || !reply->element[1]->str)
-        return redis_protocol_error(conn, error);
+    if (resp_is_code(reply, 0)) return OP_REJECTED;
+    if (!resp_is_array_of(reply, "is")) return redis_protocol_error(conn, error);
 
     const redisReply *value = reply->element[1];
     ret->free_in_ms = reply->element[0]->integer;
@@ -316,7 +318,8 @@ static enum op_result parse_release_reply(const struct redis_result *result, str
     const redisReply *reply = result->reply;
     if (resp_reply_has_code(reply, "WRONGTYPE")) return OP_REJECTED;
     if (result->status != OP_OK) return result->status;
-    if (reply->type != REDIS_REPLY_INTEGER) return redis_protocol_error(result->conn, &call->error);
+    if (!resp_is_code(reply, RELEASE_NOT_NOTIFIED))
+        return redis_protocol_error(result->conn, &call->error);
 
     if (reply->integer == RELEASE_NOT_NOTIFIED)
         warn_missing_permission(result,
@@ -375,7 +378,7 @@ static void on_verify(struct redis_result *result, void *data) {
 
     if (result->status != OP_OK)
         call_complete(call, result->status);
-    else if (result->reply->type != REDIS_REPLY_INTEGER)
+    else if (!resp_is_code(result->reply, 1))
         call_complete(call, redis_protocol_error(result->conn, &call->error));
     else
         call_complete(call, result->reply->integer == 1 ? OP_OK : OP_REJECTED);

@@ -15,6 +15,7 @@
 #include "backends/redis/topology.h"
 #include "net/resp/config.h"
 #include "net/resp/conn.h"
+#include "net/resp/reply.h"
 #include "net/resp/script.h"
 #include "net/resp/subscriber.h"
 #include <stdatomic.h>

@@ -80,8 +80,7 @@ static enum op_result parse_reply(const struct redis_result *result,
                                   struct lease_renewal renewals[], int n, pawl_error *error) {
     const redisReply *reply = result->reply;
     if (result->status != OP_OK) return result->status;
-    if (reply->type != REDIS_REPLY_STRING || reply->len != (size_t)n)
-        return redis_protocol_error(result->conn, error);
+    if (!resp_is_flags(reply, 0, n)) return redis_protocol_error(result->conn, error);
 
     for (int i = 0; i < n; i++) {
         bool renewed = reply->str[i] == '1';

@@ -26,8 +26,7 @@ static void on_range(struct redis_result *result, void *data) {
     struct range *range = data;
     const redisReply *reply = result->reply;
 
-    if (result->status == OP_OK &&
-        (reply->type != REDIS_REPLY_STRING || (int)reply->len != range->count))
+    if (result->status == OP_OK && !resp_is_flags(reply, 0, range->count))
         result->status = redis_protocol_error(result->conn, &range->error);
 
     for (int i = 0; result->status == OP_OK && i < range->count; i++)

@@ -1,5 +1,6 @@
 #include "backends/redis/sentinel.h"
 #include "backends/redis/race.h"
+#include "net/resp/reply.h"
 #include "os/clock.h"
 #include <assert.h>
 #include <stdio.h>
@@ -26,8 +27,7 @@ static bool request_address(struct resp_link *link, const char *master, resp_han
 }
 
 static bool is_address(const redisReply *reply) {
-    return reply->type == REDIS_REPLY_ARRAY && reply->elements == 2 && reply->element[0]->str &&
-           reply->element[1]->str;
+    return resp_is_array_of(reply, "sn");
 }
 
 static bool is_same_address(const redisReply *reply, const char *host, int port) {

@@ -9,7 +9,7 @@
 #define SLOTS_PER_ROUND_TRIP 2048
 
 /* The elements of the reply of tokens.lua. */
-enum { REPLY_LAST, REPLY_SINCE, REPLY_STORED_ID, REPLY_SERVER_ID, REPLY_CLOCK, REPLY_LENGTH };
+enum { REPLY_LAST, REPLY_SINCE, REPLY_STORED_ID, REPLY_SERVER_ID, REPLY_CLOCK };
 
 struct survey {
     bool advance;
@@ -20,17 +20,9 @@ struct survey {
     pawl_error *error;
 };
 
-static bool is_valid_reply(const redisReply *reply) {
-    if (reply->type != REDIS_REPLY_ARRAY || reply->elements != REPLY_LENGTH) return false;
-
-    for (size_t i = 0; i < REPLY_LENGTH; i++)
-        if (!reply->element[i]->str) return false;
-    return true;
-}
-
 static void on_counter(struct redis_result *result, void *data) {
     struct survey *survey = data;
-    if (result->status == OP_OK && !is_valid_reply(result->reply))
+    if (result->status == OP_OK && !resp_is_array_of(result->reply, "ssssn"))
         result->status = redis_protocol_error(result->conn, survey->error);
     if (result->status != OP_OK) {
         survey->result = result->status;

@@ -322,7 +322,7 @@ static bool scan_node(struct backend_conn *conn, int node, struct name_list *lis
 
         AUTO_REPLY reply = replies[node];
         if (!reply) return false;
-        if (reply->type != REDIS_REPLY_ARRAY || reply->elements != 2 || !reply->element[0]->str) {
+        if (!resp_is_array_of(reply, "sa")) {
             fanout_record_bad_reply(&conn->fanout, node, reply);
             return false;
         }

@@ -137,7 +137,8 @@ void node_update_voting_state(struct redlock_node *node, const redisReply *reply
     if (node->needs_recovery || reply->type == REDIS_REPLY_ERROR) return;
 
     if (code == REPLY_WAITING)
-        node->votes_at_ns = clock_after_ms(clock_now_ns(), strtoll(reply->str + 1, NULL, 10));
+        node->votes_at_ns =
+            clock_after_ms(clock_now_ns(), max_i64(strtoll(reply->str + 1, NULL, 10), 0));
 
     /* An instance that did not reject the request's epoch is in that epoch. */
     if (code == REPLY_WRONG_EPOCH) epoch = reply->str + 1;

@@ -3,6 +3,7 @@
 #define PAWL_BACKENDS_REDLOCK_NODE_H
 #include "backends/redlock/layout.h"
 #include "net/resp/link.h"
+#include "net/resp/reply.h"
 
 #define NODE_DELAY_TEXT_SIZE 48
 
@@ -73,7 +74,7 @@ static inline char redlock_reply_code(const redisReply *reply) {
 
 /* Returns true if `reply` is the result of commit.lua or verify.lua for `lock_count` locks. */
 static inline bool redlock_is_status_reply(const redisReply *reply, int lock_count) {
-    return redlock_reply_code(reply) == REPLY_STATUS && reply->len == (size_t)lock_count + 1;
+    return redlock_reply_code(reply) == REPLY_STATUS && resp_is_flags(reply, 1, lock_count);
 }
 
 extern const struct resp_script redlock_script_acquire, redlock_script_commit, redlock_script_list,

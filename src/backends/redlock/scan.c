@@ -34,7 +34,7 @@ static void on_reply(void *data, int node, redisReply **reply) {
     struct scan *scan = data;
     int n = scan->call->scan->n_slots + 1;
 
-    if ((*reply)->type != REDIS_REPLY_STRING || (int)(*reply)->len != n) {
+    if (!resp_is_flags(*reply, 0, n)) {
         fanout_record_bad_reply(&scan->fanout, node, *reply);
         return;
     }

@@ -7,15 +7,7 @@
 #include <string.h>
 
 /* The elements of the reply of recover.lua. */
-enum {
-    FIELD_APPLIED,
-    FIELD_META,
-    FIELD_STATE,
-    FIELD_CLOCK,
-    FIELD_MARKER,
-    FIELD_DELAY,
-    FIELD_COUNT
-};
+enum { FIELD_APPLIED, FIELD_META, FIELD_STATE, FIELD_CLOCK, FIELD_MARKER, FIELD_DELAY };
 
 void step_begin(struct step *step, const struct backend *backend, const char *code,
                 struct step_request *ret) {
@@ -34,13 +26,6 @@ void step_begin(struct step *step, const struct backend *backend, const char *co
     resp_arg_string(&request->args, step->markers);
     fanout_add_number(request, step->floor, ret->floor);
     fanout_add_number(request, step->delay_ms, ret->delay);
-}
-
-static bool is_step_reply(const redisReply *reply) {
-    if (reply->type != REDIS_REPLY_ARRAY || reply->elements != FIELD_COUNT) return false;
-    for (int i = FIELD_META; i < FIELD_COUNT; i++)
-        if (!reply->element[i]->str) return false;
-    return true;
 }
 
 static void parse_step_reply(struct redlock_node *node, redisReply *const fields[],
@@ -62,12 +47,13 @@ static void parse_step_reply(struct redlock_node *node, redisReply *const fields
     node->clock_differs = llabs(ret->clock_us - ret->received_us) > TOKEN_DAY_US;
     node->votes_at_ns = 0;
     if (*state == REPLY_WAITING)
-        node->votes_at_ns = clock_after_ms(clock_now_ns(), strtoll(state + 1, NULL, 10));
+        node->votes_at_ns =
+            clock_after_ms(clock_now_ns(), max_i64(strtoll(state + 1, NULL, 10), 0));
 }
 
 void step_record_reply(struct step *step, struct fanout *fanout, int node,
                        const redisReply *reply) {
-    if (!is_step_reply(reply)) {
+    if (!resp_is_array_of(reply, "issnsn")) {
         fanout_record_bad_reply(fanout, node, reply);
         return;
     }

@@ -1,4 +1,5 @@
 #include "backends/redlock/votes.h"
+#include "base/token.h"
 #include "os/clock.h"
 #include "os/random.h"
 #include <stdio.h>
@@ -17,12 +18,7 @@
 #define SPLIT_RETRY_DOUBLINGS_MAX 4
 
 /* The elements of the reply of acquire.lua for a busy lock. */
-enum { BUSY_COUNTER, BUSY_REMAINING_MS, BUSY_POSITION, BUSY_VALUE, BUSY_FIELDS };
-
-static bool is_busy_reply(const redisReply *reply) {
-    return reply->type == REDIS_REPLY_ARRAY && reply->elements == BUSY_FIELDS &&
-           reply->element[BUSY_COUNTER]->str && reply->element[BUSY_VALUE]->str;
-}
+enum { BUSY_COUNTER, BUSY_REMAINING_MS, BUSY_POSITION, BUSY_VALUE };
 
 void votes_record_grant(struct votes *votes, int node, uint64_t token, int64_t remaining_ms) {
     votes->granted |= node_set_of(node);
@@ -34,12 +30,12 @@ bool votes_record(struct votes *votes, int node, redisReply **reply, int64_t ttl
     if (redlock_reply_code(*reply) == REPLY_GRANTED) {
         char *end;
         uint64_t token = strtoull((*reply)->str + 1, &end, 10);
-        if (token == 0) return false;
+        if (token == 0 || token > TOKEN_MAX || (*end && *end != ' ')) return false;
 
         votes_record_grant(votes, node, token, *end == ' ' ? strtoll(end, NULL, 10) : ttl_ms);
         return true;
     }
-    if (!is_busy_reply(*reply)) return false;
+    if (!resp_is_array_of(*reply, "niis")) return false;
 
     redisReply **fields = (*reply)->element;
     votes->busy |= node_set_of(node);
