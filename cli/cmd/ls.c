@@ -78,7 +78,7 @@ static void format_holders(const pawl_entry *first, size_t holders, char cell[CE
 }
 
 static void format_seconds(int64_t ms, char cell[CELL_SIZE]) {
-    int64_t tenths = ms > 0 ? (ms + 50) / 100 : 0;
+    int64_t tenths = ms > 0 ? (ms / 50 + 1) / 2 : 0;
     snprintf(cell, CELL_SIZE, "%" PRId64 ".%" PRId64 "s", tenths / 10, tenths % 10);
 }
 

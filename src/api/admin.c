@@ -142,6 +142,10 @@ static int request_tokens(pawl_client *client, bool advance, uint64_t to, int64_
         result = ops->tokens(call.conn, advance, to, call.deadline, &info, &call.error);
     } while (queries_check_in(&call, result));
     if (result != OP_OK) return request_error(&call.error, error);
+    if (info.last > INT64_MAX || info.since > INT64_MAX || info.clock_us < 0)
+        return error_set(
+            error, PAWL_EUNREACHABLE, NULL,
+            "the server reported a negative token or time; check its clock and its token counter");
 
     pawl_tokens tokens = {
         sizeof tokens, (int64_t)info.last, (int64_t)info.since, info.clock_us, "", ""};

@@ -94,7 +94,7 @@ static bool leave_shared_lease(pawl_lock *part) {
 
 void fixed_confirm_extension(pawl_lock *part, const struct call *call) {
     pawl_client *client = part->client;
-    int64_t ttl_ms = call->renewal.remaining_ms;
+    int64_t ttl_ms = min_i64(call->renewal.remaining_ms, FIXED_MAX_MS); /* from a reply */
 
     lock_check_loss(part);
     if (part->state == LOCK_HELD && lease_is_shared(part->member.lease) &&
