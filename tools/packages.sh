@@ -5,8 +5,8 @@
 build_packages=(gcc libc6-dev meson ninja-build pkg-config libhiredis-dev libjansson-dev
     libnghttp2-dev libpq-dev libprotobuf-c-dev libssl-dev protobuf-c-compiler python3)
 quick_packages=("${build_packages[@]}" clang-format-19 shellcheck g++ libcmocka-dev lua-check tzdata
-    python3-jinja2 python3-psycopg python3-pymysql python3-pytest python3-pytest-xdist python3-redis
-    python3-venv)
+    libmariadb3 python3-jinja2 python3-psycopg python3-pymysql python3-pytest python3-pytest-xdist
+    python3-redis python3-venv)
 test_packages=("${quick_packages[@]}" acl bats curl iproute2 jq mandoc openssl procps python3-dev
     python3-etcd3gw python3-flask strace util-linux
     clang-tidy-19 etcd-client etcd-server mariadb-client-core mariadb-server-core nutcracker

@@ -1,5 +1,6 @@
 /* Runs a fuzz target without libFuzzer. The inputs are the corpus files and mutations of them from
- * a fixed seed. The output is TAP. `./check --fuzz SECONDS` links libFuzzer instead. */
+ * a fixed seed. The arguments are the corpus and, optionally, the number of mutations of each file.
+ * The output is TAP. `./check --fuzz SECONDS` links libFuzzer instead. */
 #include "tests/c/fuzz/fuzz.h"
 #include "tests/c/lib/xorshift.h"
 #include <dirent.h>
@@ -57,7 +58,7 @@ static void run_input(const unsigned char *data, size_t size) {
 int main(int argc, char **argv) {
     static unsigned char text[INPUT_LIMIT];
     static unsigned char copy[INPUT_LIMIT];
-    int mutations = getenv("PAWL_TEST_FULL") ? 20000 : 500;
+    int mutations = (argc > 2 ? atoi(argv[2]) : 500) * (getenv("PAWL_TEST_FULL") ? 40 : 1);
     int files = 0;
     DIR *corpus = argc > 1 ? opendir(argv[1]) : NULL;
 
@@ -69,9 +70,12 @@ int main(int argc, char **argv) {
         FILE *file = entry->d_name[0] == '.' ? NULL : fopen(path, "re");
         if (!file) continue;
         size_t size = fread(text, 1, sizeof text, file);
+        MUST(fgetc(file) == EOF);
         fclose(file);
         files++;
+        fuzz_input_is_seed = true;
         run_input(text, size);
+        fuzz_input_is_seed = false;
         for (int i = 0; i < mutations; i++) {
             memcpy(copy, text, size);
             run_input(copy, mutate(copy, size));
