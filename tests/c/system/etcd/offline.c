@@ -103,7 +103,7 @@ static void send_frame(int fd, uint8_t type, uint8_t flags, int stream, const vo
 }
 
 static void send_reply(int server, const struct etcd_task *task, const ProtobufCMessage *reply) {
-    uint8_t message[64] = {0};
+    uint8_t message[128] = {0};
     message[4] = (uint8_t)protobuf_c_message_pack(reply, message + 5);
 
     static const char ok[] = "\210\000\013grpc-status\0010"; /* HPACK, with :status 200 */
@@ -112,16 +112,25 @@ static void send_reply(int server, const struct etcd_task *task, const ProtobufC
     send_frame(server, NGHTTP2_DATA, NGHTTP2_FLAG_END_STREAM, stream, message, message[4] + 5U);
 }
 
-/* Answers a transaction at revision 5 with up to three ranges. A NULL key is an empty range. */
+/* Answers a transaction at revision 5 with up to four results. In `kinds`, 'p' is a put and 'r' a
+ * range. A NULL key is an empty range. */
 static void reply_with_keys(int server, struct etcd_task *task, bool succeeded,
-                            Pb__KeyValue *keys[], size_t n) {
-    Pb__RangeResponse ranges[3];
-    Pb__ResponseOp results[3];
+                            Pb__KeyValue *keys[], const char *kinds) {
+    Pb__RangeResponse ranges[4];
+    Pb__ResponseOp results[4];
+    Pb__PutResponse put = PB__PUT_RESPONSE__INIT;
+    size_t n = strlen(kinds);
     for (size_t i = 0; i < n; i++) {
+        pb__response_op__init(&results[i]);
+        if (kinds[i] == 'p') {
+            results[i].response_case = PB__RESPONSE_OP__RESPONSE_RESPONSE_PUT;
+            results[i].response_put = &put;
+            continue;
+        }
+
         pb__range_response__init(&ranges[i]);
         ranges[i].n_kvs = keys[i] != NULL;
         ranges[i].kvs = &keys[i];
-        pb__response_op__init(&results[i]);
         results[i].response_case = PB__RESPONSE_OP__RESPONSE_RESPONSE_RANGE;
         results[i].response_range = &ranges[i];
     }
@@ -132,7 +141,7 @@ static void reply_with_keys(int server, struct etcd_task *task, bool succeeded,
     response.header = &header;
     response.succeeded = succeeded;
     response.n_responses = n;
-    response.responses = (Pb__ResponseOp *[]){&results[0], &results[1], &results[2]};
+    response.responses = (Pb__ResponseOp *[]){&results[0], &results[1], &results[2], &results[3]};
     send_reply(server, task, &response.base);
     etcd_process(task->conn, NULL, NULL);
 }
@@ -277,7 +286,8 @@ static enum op_result extend_key(int64_t granted_s, bool was_moved, Pb__KeyValue
     created.ttl = granted_s;
     send_reply(server, &fixed.task, &created.base);
     etcd_process(conn, NULL, NULL);
-    if (!fixed.task.finished) reply_with_keys(server, &fixed.task, was_moved, &found, 1);
+    if (!fixed.task.finished)
+        reply_with_keys(server, &fixed.task, was_moved, &found, was_moved ? "rp" : "r");
     enum op_result result = call.result == OP_OK ? renewal.result : call.result;
 
     /* A rejection ends by revoking the new lease, which cannot have changed the lock. */
@@ -294,6 +304,7 @@ static enum op_result extend_key(int64_t granted_s, bool was_moved, Pb__KeyValue
 static void test_extension_is_rejected_behind_an_older_key(void **state) {
     (void)state;
     Pb__KeyValue older = PB__KEY_VALUE__INIT;
+    older.create_revision = 1;
     assert_int_equal(extend_key(6, true, NULL), OP_OK);
     assert_int_equal(extend_key(6, true, &older), OP_REJECTED);
 }
@@ -583,17 +594,17 @@ static void test_grant_needs_a_complete_reply_and_a_valid_token(void **state) {
     (void)state;
     const struct {
         bool succeeded;
-        size_t n_results;
+        const char *kinds;
         const char *base;
         uint64_t token;
         const char *message;
     } cases[] = {
-        {true, 3, "0 100 1 1", 105, ""},
-        {true, 3, "0 9007199254740986 1 1", TOKEN_MAX, ""},
-        {true, 3, "0 9007199254740987 1 1", 0, "reached its limit"},
-        {true, 3, "other", 0, "deleted or overwritten"},
-        {true, 2, "0 100 1 1", 0, "unexpected reply"},
-        {false, 1, "", 0, "unexpected reply"},
+        {true, "prrr", "0 100 1 1", 105, ""},
+        {true, "prrr", "0 9007199254740986 1 1", TOKEN_MAX, ""},
+        {true, "prrr", "0 9007199254740987 1 1", 0, "reached its limit"},
+        {true, "prrr", "other", 0, "deleted or overwritten"},
+        {true, "pr", "0 100 1 1", 0, "unexpected reply"},
+        {false, "r", "", 0, "unexpected reply"},
     };
 
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
@@ -619,9 +630,10 @@ static void test_grant_needs_a_complete_reply_and_a_valid_token(void **state) {
         assert_int_equal(etcd_flush(conn, NULL), CONN_OK);
 
         Pb__KeyValue base = PB__KEY_VALUE__INIT;
+        base.create_revision = 1;
         base.value = text_bytes(cases[i].base);
-        Pb__KeyValue *keys[] = {NULL, &base, NULL};
-        reply_with_keys(server, &task, cases[i].succeeded, keys, cases[i].n_results);
+        Pb__KeyValue *keys[] = {NULL, &base, NULL, NULL};
+        reply_with_keys(server, &task, cases[i].succeeded, keys, cases[i].kinds);
         assert_int_equal(call.result, cases[i].token ? OP_OK : OP_INDETERMINATE);
         assert_int_equal(grant.token, cases[i].token);
         assert_non_null(strstr(call.error.message, cases[i].message));

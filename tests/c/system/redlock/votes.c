@@ -51,10 +51,11 @@ static void record_busy(const char *instances, int64_t remaining_ms, int64_t pos
                          ? sprintf(value, "%c", holder)
                          : sprintf(value, "%016d:%c%047d%013dpid=%c", i, holder, i, 0, holder);
         redisReply *fields = replies[i].fields;
-        fields[0] = (redisReply){.str = (char *)"0"};
-        fields[1] = (redisReply){.integer = i ? 0 : remaining_ms};
-        fields[2] = (redisReply){.integer = i ? min_i64(position, 0) : position};
-        fields[3] = (redisReply){.str = value, .len = (size_t)length};
+        fields[0] = (redisReply){.type = REDIS_REPLY_STRING, .str = (char *)"0"};
+        fields[1] = (redisReply){.type = REDIS_REPLY_INTEGER, .integer = i ? 0 : remaining_ms};
+        fields[2] = (redisReply){.type = REDIS_REPLY_INTEGER,
+                                 .integer = i ? min_i64(position, 0) : position};
+        fields[3] = (redisReply){.type = REDIS_REPLY_STRING, .str = value, .len = (size_t)length};
         for (int j = 0; j < 4; j++)
             replies[i].elements[j] = &fields[j];
         replies[i].array =
