@@ -19,7 +19,7 @@ enum op_result sql_install(struct blocking_config *config, struct deadline deadl
 
     pawl_error ignored = PAWL_ERROR_INIT;
     if (result != OP_OK && error->code == PAWL_EDENIED &&
-        sql_query(session, "*S", deadline, &ignored, MYSQL_IS_INSTALLED) == OP_OK) {
+        sql_run(session, deadline, &ignored, MYSQL_IS_INSTALLED) == OP_OK) {
         *error = ignored;
         result = OP_OK;
     }
@@ -34,8 +34,8 @@ enum op_result sql_connect_to_schema(struct blocking_config *config, struct dead
     enum op_result result = sql_connect(config, deadline, &session, error);
     if (result != OP_OK) return result;
 
-    if (sql_query(session, "1SS", deadline, error, "SELECT " MYSQL_SERVES ", (SELECT 1 FOR UPDATE)") ==
-        OP_OK) {
+    if (sql_query(session, "1SS", deadline, error,
+                  "SELECT " MYSQL_SERVES ", (SELECT 1 FOR UPDATE)") == OP_OK) {
         *ret = session;
         return OP_OK;
     }

@@ -25,10 +25,10 @@ __typeof__(http2_write) __wrap_http2_write;
 __typeof__(http2_wait) __wrap_http2_wait;
 __typeof__(http2_finish) __wrap_http2_finish;
 
-enum op_result __wrap_resolve_connect_next(const char *host, int port,
+enum op_result __wrap_resolve_connect_next(struct resolver *resolver, const char *host, int port,
                                            struct address_cursor *cursor, struct deadline deadline,
                                            int *ret, pawl_error *error) {
-    (void)host, (void)port, (void)cursor, (void)deadline, (void)error;
+    (void)resolver, (void)host, (void)port, (void)cursor, (void)deadline, (void)error;
     *ret = -1;
     return OP_OK;
 }

@@ -147,7 +147,7 @@ static const char *url(int digit) {
 }
 
 static const char *handshake(int digit) {
-    return digit % 2 ? "0,0,8.0.36\n-2\nok\n" : "0,1,10.11.0-MariaDB\n-2\nok\n";
+    return digit % 2 ? "0,0,8.0.36\n-2\nok\n1,1\n" : "0,1,10.11.0-MariaDB\n-2\nok\n1,1\n";
 }
 
 const struct fuzz_target target = {&mysql_backend, url, handshake,
