@@ -1,8 +1,11 @@
 // Exit, worker threads, garbage collection and packaging.
 import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
 import { once } from 'node:events';
-import { readFileSync } from 'node:fs';
+import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
+import { tmpdir } from 'node:os';
+import { join, resolve } from 'node:path';
 import { test } from 'node:test';
 import { Worker } from 'node:worker_threads';
 import { build } from 'esbuild';
@@ -172,6 +175,30 @@ for (const [format, outfile] of Object.entries({ cjs: 'out/app.cjs', esm: 'out/a
 
     await build({ ...options, format, outfile, external: ['pawl-lock'] });
     await runFile(outfile);
+  });
+}
+
+for (const [option, program] of [
+  ['--outdir=../deployed', [process.execPath, 'deployed/app.js']],
+  ['--compile --outfile=../deployed/app', ['deployed/app']],
+]) {
+  const skip = !process.versions.bun && 'needs Bun';
+  test(`the result of bun build ${option} runs without its project`, { skip }, () => {
+    const root = mkdtempSync(join(tmpdir(), 'pawl-'));
+    const project = join(root, 'project');
+    const source = 'new (require("pawl-lock").Client)("mem:").request("a", () => console.log("1"))';
+    try {
+      cpSync('node_modules/pawl-lock', `${project}/node_modules/pawl-lock`, { recursive: true });
+      writeFileSync(`${project}/app.js`, source);
+      const options = ['build', 'app.js', '--target=bun', ...option.split(' ')];
+      execFileSync(process.execPath, options, { cwd: project });
+      rmSync(project, { recursive: true });
+
+      const [file, ...args] = program;
+      assert.equal(`${execFileSync(resolve(root, file), args, { cwd: root })}`, '1\n');
+    } finally {
+      rmSync(root, { recursive: true });
+    }
   });
 }
 
