@@ -10,7 +10,7 @@ edge=$1 build_dir=$2
 shift 2
 if [ $# = 0 ]; then
     set -- redis postgresql mysql etcd kubernetes
-    [ "$edge" = oldest ] || set -- "$@" valkey
+    [ "$edge" = oldest ] || set -- "$@" valkey libmariadb
 fi
 
 # --- installing: use_SERVICE VERSION links the programs into $bin ---
@@ -143,7 +143,7 @@ latest_postgresql() {
     export LD_LIBRARY_PATH=$bin
     ldd "$build_dir/src/backends/postgresql/pawl-postgresql.so" | grep -qF "$bin/libpq.so.5"
     test_contract faults/postgresql/test_{connect,listing,tokens,fence,install,protect,pipeline,pooler}.py \
-        faults/postgresql/test_lease{s,_races}.py \
+        faults/postgresql/test_lease{s,_races}.py faults/test_trust.py \
         faults/libpq command/{doctor_postgresql,postgresql_schema}.bats
     run_tests faults/test_upgrades.py -k postgresql
 }
@@ -152,6 +152,15 @@ latest_mysql() {
     use_mysql 9
     test_contract faults/mysql faults/test_{batches,lease_rows}.py command/mysql.bats
     run_tests faults/test_upgrades.py -k mysql
+}
+
+# Versions of this client library differ in what they verify. Debian has 3.3 or a later 3.4.
+latest_libmariadb() {
+    prefix=$(conda_packages libmariadb-3.4.8 mariadb-connector-c=3.4.8)
+    test -e "$prefix/lib/mariadb/libmariadb.so.3"
+    export LD_LIBRARY_PATH=$prefix/lib/mariadb
+    backends=(--backend mysql)
+    run_tests faults/test_trust.py -k trusts -n 0
 }
 
 latest_etcd() {
@@ -168,7 +177,7 @@ latest_etcd() {
 
 latest_kubernetes() {
     use_kubernetes 1.34
-    test_contract faults/test_{fences,logins,lost_replies,many_locks,outages,races,sets,tokens,waiters}.py \
+    test_contract faults/test_{fences,logins,lost_replies,many_locks,outages,races,sets,tokens,trust,waiters}.py \
         faults/kubernetes command/kubernetes.bats -n 3
 }
 

@@ -128,36 +128,42 @@ static void check_token_counter(pawl_client *client, int64_t wait_ms, struct rep
     }
 }
 
-/* C08: The URL has `tls-verify=off`, `tls-verify-name=off` or another client's spelling of these.
- * Another host could pose as the server. */
-static void check_tls(const struct url *url, struct report *report) {
-    bool accepts_any = url_param(url, "tls-verify");
-    if (!accepts_any && !url_param(url, "tls-verify-name")) return;
+/* C08: Another host could pose as the server. Either the URL asks for TLS without full
+ * verification, or it does not require TLS and a server is on another machine. */
+static void check_transport(struct transport transport, struct report *report) {
+    static const char *const observations[] = {
+        [TRANSPORT_PLAIN] = "a connection leaves this machine, but TLS is not required",
+        [TRANSPORT_ANY_SERVER] = "the server's certificate is not verified",
+        [TRANSPORT_ANY_NAME] = "the name in the server's certificate is not verified",
+    };
 
-    report_problem(report, "C08", PAWL_CHECK_WARNING, "TLS",
-                   accepts_any ? "the server's certificate is not verified"
-                               : "the name in the server's certificate is not verified",
+    /* TLS to a local address usually goes through a tunnel, so it is not exempt. */
+    if (transport.security == TRANSPORT_VERIFIED) return;
+    if (transport.security == TRANSPORT_PLAIN && transport.is_local) return;
+
+    report_problem(report, "C08", PAWL_CHECK_WARNING, "TLS", observations[transport.security],
                    "another host can pose as the server, read the password and grant locks",
-                   "verify the server with cacert=FILE, which may be its own certificate, and with "
-                   "server-name=NAME if that has another name");
+                   transport.fix);
 }
 
 /* C04: Information: this backend has no checks of its own. */
 static int check_backend(pawl_client *client, int64_t wait_ms, struct report *report,
                          pawl_error *error) {
     const struct admin_ops *ops = queries_admin_ops(client);
-    if (!ops->doctor) {
+    if (!ops->doctor)
         report_status(report, "C04", PAWL_CHECK_SKIPPED, "service",
                       "this backend has no checks of its own");
-        return PAWL_OK;
-    }
+    if (!ops->doctor && !ops->transport) return PAWL_OK;
 
     struct admin_call call = queries_admin_call(client, wait_ms);
     int code = queries_check_out(&call, error);
     if (code) return code;
 
-    enum op_result result =
-        ops->doctor(call.conn, deliver_finding, report, call.deadline, &call.error);
+    enum op_result result = OP_OK;
+    if (ops->doctor)
+        result = ops->doctor(call.conn, deliver_finding, report, call.deadline, &call.error);
+    if (ops->transport && result == OP_OK)
+        check_transport(ops->transport(call.conn, client_deadline(wait_ms)), report);
     queries_check_in(&call, result);
     return result == OP_OK ? PAWL_OK : request_error(&call.error, error);
 }
@@ -168,8 +174,6 @@ PAWL_EXPORT int pawl_doctor(pawl_client *client, int64_t wait_ms, pawl_finding_f
     int code = pawl_connect(client, wait_ms, error);
     if (code) return code;
     if (wait_ms <= 0) wait_ms = CHECK_TIMEOUT_MS;
-
-    check_tls(client->service.url, &report);
 
     /* If the test lock fails, the backend's checks may explain why. */
     if (check_test_lock(client, wait_ms, &report)) check_token_counter(client, wait_ms, &report);

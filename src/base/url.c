@@ -275,6 +275,35 @@ static int refuse_misplaced_secret(pawl_error *error) {
                      "separators, or write SCHEME://USER:PASSWORD@HOST");
 }
 
+/* --- Refusing settings that would be lost in another value --- */
+
+#define NAME_CHARACTERS "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-.[]"
+
+/* Returns whether the raw text [from, to) contains a separator and "name=", as in "a;ssl=true". A
+ * secret can be any text, and other values can be lists. So in a secret, or after a comma or a
+ * space, only the name of a TLS setting counts. */
+static bool hides_setting(const char *from, const char *to, bool is_secret) {
+    for (; from < to; from++) {
+        if (!strchr("?&;,#" SPACES, *from)) continue;
+
+        char name[64];
+        int length = (int)strspn(from + 1, NAME_CHARACTERS "%");
+        if (length == 0 || from + 1 + length >= to || from[1 + length] != '=') continue;
+
+        snprintf(name, sizeof name, "%.*s", length, from + 1);
+        if (url_matches("ssl* tls* *ssl *verify* cacert channel_binding require_auth", name))
+            return true;
+        if (!is_secret && strchr("?&;", *from)) return true;
+    }
+    return false;
+}
+
+static int refuse_hidden_setting(pawl_error *error) {
+    return error_set(error, PAWL_EINVALID, NULL,
+                     "invalid URL: a value contains another setting; start the parameters with '?' "
+                     "and join them with '&', or percent-encode the value");
+}
+
 /* --- The redacted form --- */
 
 /* Writes the raw pair [from, to), which starts with its separator. Its value starts at `value`.
@@ -306,9 +335,21 @@ static const char *keyword_value_end(const char *at, const char *end) {
     return at;
 }
 
+/* Adds `key` to a list such as " host port ". Returns false if it is there already, because libpq
+ * would silently use the last value. All of libpq's keywords together fit in 1024 bytes. */
+static bool add_keyword(char *list, size_t size, const char *key) {
+    char word[64];
+    snprintf(word, sizeof word, " %s ", strcmp(key, "requiressl") == 0 ? "sslmode" : key);
+    if (strstr(list, word)) return false;
+
+    snprintf(list + strlen(list), size - strlen(list), "%s", word + 1);
+    return true;
+}
+
 /* Checks and shows "keyword = value keyword = value". The PostgreSQL backend passes it to libpq. */
 static int show_keywords(FILE *file, bool *after_secret, const char *text, pawl_error *error) {
     const char *end = strchrnul(text, '?');
+    char seen[1024] = " ";
     for (const char *from = text, *to; from + strspn(from, SPACES) < end; from = to) {
         const char *name = from + strspn(from, SPACES);
         const char *name_end = name;
@@ -332,6 +373,13 @@ static int show_keywords(FILE *file, bool *after_secret, const char *text, pawl_
         char *copy = strndup(value + (*value == '\''), (size_t)(to - value) - (*value == '\''));
         int code = key && copy ? PAWL_OK : error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         if (!code && redact_is_misplaced(key, copy)) code = refuse_misplaced_secret(error);
+        if (!code && *value != '\'' && hides_setting(equals, to, redact_is_secret_key(key)))
+            code = error_set(error, PAWL_EINVALID, NULL,
+                             "invalid URL: a value contains another setting; separate keywords "
+                             "with spaces, and put an empty or unusual value in single quotes");
+        if (!code && !add_keyword(seen, sizeof seen, key))
+            code = error_set(error, PAWL_EINVALID, NULL, "invalid URL: keyword '%s' is given twice",
+                             *after_secret ? REDACTED : key);
         if (!code) show_pair(file, after_secret, key, from, value, to);
         free(key);
         free_secret(copy);
@@ -419,17 +467,17 @@ static int check_repeated_keys(const struct url *url, pawl_error *error) {
     return PAWL_OK;
 }
 
-/* In "?a=1?b=2", the setting b would be lost in the value of a. A password can be any text. */
 static int check_separators(const struct url *url, pawl_error *error) {
-    const char *from = strchr(url->rest, '?');
+    const char *from = strchrnul(url->rest, '?');
+    const char *path =
+        url->authority ? find_or_end(url->rest + strlen("//"), from, '/') : url->rest;
+    if (!is_local(url) && !has_keywords(url) && hides_setting(path, from, false))
+        return refuse_hidden_setting(error);
+
     for (size_t i = 0; i < url->n_params; i++) {
         const char *to = strchrnul(from + 1, '&');
-        const char *question_mark = find_or_end(from + 1, to, '?');
-        bool hides_pair = find_or_end(question_mark, to, '=') < to;
-        if (hides_pair && !redact_is_secret_key(url->params[i].key))
-            return error_set(error, PAWL_EINVALID, NULL,
-                             "invalid URL: it has a second '?'; join parameters with '&', and "
-                             "write a '?' in a value as %%3F");
+        if (hides_setting(from + 1, to, redact_is_secret_key(url->params[i].key)))
+            return refuse_hidden_setting(error);
         from = to;
     }
     return PAWL_OK;

@@ -9,7 +9,8 @@
 
 #define COUNT(array) (sizeof(array) / sizeof *(array))
 #define PATTERN_SIZE 64
-#define REPLACEMENT_MAX 32 /* a parameter grows by at most this many bytes */
+#define REPLACEMENT_MAX 64 /* a parameter grows by at most this many bytes */
+#define SETTINGS_MAX 3     /* in the text of one rule */
 
 #define TRUE_VALUES "true yes on 1"
 #define FALSE_VALUES "false no off 0"
@@ -95,16 +96,17 @@ int url_reject_foreign_form(const char *text, pawl_error *error) {
 
 /* --- parameters --- */
 
+/* Each parameter stands for some of pawl's settings. A URL is refused if it gives one setting two
+ * values, so the order of its parameters never matters. */
 enum action {
     DROP,
-    RENAME,         /* `text` is the new key */
-    RENAME_ENUM,    /* likewise, and a value such as VERIFY_CA becomes verify-ca */
-    RENAME_MS,      /* likewise, and the value is in milliseconds */
-    IMPLY,          /* `text` is "key=value", which applies unless the URL has that key */
-    REFUSE,         /* `text` is the advice */
-    REQUIRE_TLS,    /* the parameter is dropped, and the connection uses TLS */
-    REQUIRE_VERIFY, /* likewise, and tls-verify=off is refused */
-    REQUIRE_PLAIN   /* the parameter is dropped, unless the URL asks for TLS */
+    RENAME,      /* `text` is the new key */
+    RENAME_ENUM, /* likewise, and a value such as VERIFY_CA becomes verify-ca */
+    RENAME_MS,   /* likewise, and the value is in milliseconds */
+    IMPLY,       /* `text` lists settings as "key=value key=value", which replace the parameter */
+    ASSUME,      /* likewise, but no parameter is needed to apply them */
+    DEFAULT,     /* `text` is one setting, which applies unless the URL gives it another value */
+    REFUSE       /* `text` is the advice */
 };
 
 /* The first rule that matches the key and the value applies. */
@@ -115,30 +117,35 @@ struct rule {
     const char *text;
 };
 
-/* The switches of Lettuce, the Node.js clients and Symfony. The one in ioredis's sentinelTLS must
- * not match, because it leaves the primary verified. */
+/* The switches of Lettuce and the Node.js clients. The one in ioredis's sentinelTLS must not match,
+ * because it leaves the primary verified. */
 #define VERIFY_KEYS                                                                                \
-    "verifyPeer rejectUnauthorized tls?rejectUnauthorized* socket?rejectUnauthorized* "            \
-    "ssl?verify_peer]"
+    "verifyPeer rejectUnauthorized tls?rejectUnauthorized* socket?rejectUnauthorized*"
+
+/* Those of redis-py and Symfony, which check the chain and the name separately. */
+#define CHAIN_KEYS "ssl_cert_reqs ssl?verify_peer]"
+#define NAME_KEYS "ssl_check_hostname ssl?verify_peer_name]"
 
 /* Those of the Go clients and of command-line tools. */
 #define SKIP_VERIFY_KEYS "skip_verify insecure insecure*skip*verify tls*insecure*skip*verify"
 
 static const struct rule redis_rules[] = {
-    {"ssl tls", TRUE_VALUES, REQUIRE_TLS, NULL},
-    {"ssl tls", FALSE_VALUES, REQUIRE_PLAIN, NULL},
+    {"ssl tls", TRUE_VALUES, ASSUME, "tls=on"}, /* see apply_redis_tls */
+    {"ssl tls", FALSE_VALUES, ASSUME, "tls=off"},
     {"ssl_ca_certs", "*", RENAME, "cacert"},
     {"ssl_certfile", "*", RENAME, "cert"},
     {"ssl_keyfile", "*", RENAME, "key"},
-    {"ssl_cert_reqs", "required cert_required optional cert_optional", REQUIRE_VERIFY, NULL},
-    {"ssl_cert_reqs", "none cert_none ssl.cert_none 0", IMPLY, "tls-verify=off"},
-    {"ssl_check_hostname " VERIFY_KEYS, "full " TRUE_VALUES, REQUIRE_VERIFY, NULL},
-    {VERIFY_KEYS, "none " FALSE_VALUES, IMPLY, "tls-verify=off"},
-    {"ssl_check_hostname ssl?verify_peer_name] verifyPeer", "ca " FALSE_VALUES, IMPLY,
-     "tls-verify-name=off"},
+    {CHAIN_KEYS, "required cert_required optional cert_optional " TRUE_VALUES, ASSUME,
+     "tls=on tls-verify=on"},
+    {CHAIN_KEYS " " VERIFY_KEYS, "none cert_none ssl.cert_none " FALSE_VALUES, IMPLY,
+     "tls-verify=off"},
+    {NAME_KEYS " " VERIFY_KEYS, "full " TRUE_VALUES, ASSUME,
+     "tls=on tls-verify=on tls-verify-name=on"},
+    {NAME_KEYS, FALSE_VALUES, IMPLY, "tls-verify-name=off"},
+    {"verifyPeer", "ca", IMPLY, "tls-verify=on tls-verify-name=off"},
     {SKIP_VERIFY_KEYS, TRUE_VALUES, IMPLY, "tls-verify=off"},
-    {SKIP_VERIFY_KEYS, FALSE_VALUES, DROP, NULL},
-    {"ssl_cert_reqs ssl_check_hostname " VERIFY_KEYS " " SKIP_VERIFY_KEYS, "*", REFUSE,
+    {SKIP_VERIFY_KEYS, FALSE_VALUES, ASSUME, "tls-verify=on tls-verify-name=on"},
+    {CHAIN_KEYS " " NAME_KEYS " " VERIFY_KEYS " " SKIP_VERIFY_KEYS, "*", REFUSE,
      "its value is unknown; remove it to verify the server, or write tls-verify=off to accept any "
      "server"},
     {"database virtual_host dbindex", "*", RENAME, "db"},
@@ -161,7 +168,7 @@ static const struct rule redis_rules[] = {
 
 static const struct rule postgresql_rules[] = {
     /* libpq itself would read ssl=true as "require", but JDBC and node-postgres verify. */
-    {"ssl", TRUE_VALUES, IMPLY, "sslmode=verify-full"},
+    {"ssl", TRUE_VALUES, DEFAULT, "sslmode=verify-full"},
     {"ssl", FALSE_VALUES, IMPLY, "sslmode=disable"},
     {"ssl sslMode", "disable allow prefer require verify[_-]ca verify[_-]full", RENAME_ENUM,
      "sslmode"},
@@ -170,10 +177,12 @@ static const struct rule postgresql_rules[] = {
     {"sslKey", "*", RENAME, "sslkey"},
     {"sslPassword", "*", RENAME, "sslpassword"},
     {"sslmode", "no-verify", IMPLY, "sslmode=require"},
+    {"requiressl", "1*", IMPLY, "sslmode=require"}, /* libpq would let it replace sslmode */
+    {"requiressl", "*", IMPLY, "sslmode=prefer"},
     {"sslaccept sslfactory", "*", REFUSE,
      "write sslmode=verify-full&sslrootcert=FILE, or sslmode=require to skip the verification"},
     {"channelBinding", "*", RENAME, "channel_binding"},
-    {"pgbouncer", TRUE_VALUES, IMPLY, "pooler=transaction"},
+    {"pgbouncer", TRUE_VALUES, DEFAULT, "pooler=transaction"},
     {"pgbouncer", FALSE_VALUES, DROP, NULL},
     {"targetServerType", "primary master", IMPLY, "target_session_attrs=primary"},
     {"ApplicationName", "*", RENAME, "application_name"},
@@ -190,20 +199,24 @@ static const struct rule postgresql_rules[] = {
 };
 
 static const struct rule mysql_rules[] = {
-    {"ssl tls useSSL requireSSL", TRUE_VALUES " {*rejectUnauthorized?:true}", IMPLY, "ssl=true"},
+    {"ssl tls useSSL requireSSL", TRUE_VALUES, IMPLY, "ssl=true"},
+    {"ssl", "{*rejectUnauthorized?:true}", IMPLY, "ssl-verify-server-cert=true"},
     {"ssl tls useSSL", FALSE_VALUES, IMPLY, "ssl=false"},
     {"ssl_disabled", TRUE_VALUES, IMPLY, "ssl=false"},
-    {"requireSSL ssl_disabled", FALSE_VALUES, DROP, NULL},
+    {"ssl_disabled", FALSE_VALUES, ASSUME, "ssl=true"},
+    {"requireSSL", FALSE_VALUES, DROP, NULL},
     {"ssl tls sslaccept", "skip-verify accept_invalid_certs {*rejectUnauthorized?:false}", IMPLY,
-     "ssl-mode=required"},
+     "ssl=true ssl-verify-server-cert=false"},
     {"tls", "preferred", IMPLY, "ssl-mode=preferred"},
-    {"sslaccept verifyServerCertificate ssl_verify_cert ssl_verify_identity ssl_check_hostname",
-     "strict " TRUE_VALUES, IMPLY, "ssl-verify-server-cert=true"},
+    {"sslaccept verifyServerCertificate ssl_verify_cert", "strict " TRUE_VALUES, IMPLY,
+     "ssl-verify-server-cert=true"},
     {"verifyServerCertificate ssl_verify_cert", FALSE_VALUES, IMPLY,
      "ssl-verify-server-cert=false"},
     {"trustServerCertificate", TRUE_VALUES, IMPLY, "ssl-verify-server-cert=false"},
+    {"ssl_verify_identity ssl_check_hostname", TRUE_VALUES, IMPLY, "ssl-mode=verify-identity"},
     {"ssl_verify_identity ssl_check_hostname", FALSE_VALUES, IMPLY, "ssl-mode=verify-ca"},
-    {"sslMode ssl_mode", "*", RENAME, "ssl-mode"},
+    {"ssl-mode sslMode ssl_mode", "disable disabled", IMPLY, "ssl-mode=disabled ssl=false"},
+    {"ssl-mode sslMode ssl_mode", "*", RENAME_ENUM, "ssl-mode"},
     {"ssl_ca sslca serverSslCert", "*", RENAME, "ssl-ca"},
     {"ssl_cert", "*", RENAME, "ssl-cert"},
     {"ssl_key sslkey", "*", RENAME, "ssl-key"},
@@ -242,14 +255,20 @@ static const struct rule etcd_rules[] = {
     {0},
 };
 
+struct setting {
+    char key[PATTERN_SIZE];
+    char value[PATTERN_SIZE]; /* a longer one is cut, but then equals no value of a rule */
+    const char *source;       /* the key of the parameter that gave it */
+    bool is_written;          /* the new query has it */
+};
+
 struct translation {
     const struct url *url;
     char *query;
     char *end;
+    struct setting *settings;
+    size_t n_settings;
     bool changed;
-    bool tls;
-    bool verify;
-    bool plain;
 };
 
 static const struct rule *find_rule(const struct rule *rule, const struct url_param *param) {
@@ -259,14 +278,10 @@ static const struct rule *find_rule(const struct rule *rule, const struct url_pa
     return NULL;
 }
 
-static bool is_overridden(const struct url *url, const struct url_param *param, const char *pair) {
-    for (const struct url_param *other = url->params; other < url->params + url->n_params;
-         other++) {
-        size_t length = strlen(other->key);
-        if (other != param && strncmp(pair, other->key, length) == 0 && pair[length] == '=')
-            return true;
-    }
-    return false;
+static struct setting *find_setting(const struct translation *translation, const char *key) {
+    for (size_t i = 0; i < translation->n_settings; i++)
+        if (strcmp(translation->settings[i].key, key) == 0) return &translation->settings[i];
+    return NULL;
 }
 
 /* Appends `head` and the start of `raw`, up to the next parameter. */
@@ -276,59 +291,107 @@ static void append(struct translation *translation, const char *head, const char
         sprintf(translation->end, "%c%s%.*s", separator, head, (int)strcspn(raw, "&"), raw);
 }
 
-static void append_renamed(struct translation *translation, const struct rule *rule,
-                           const char *raw) {
-    char *start = translation->end;
-    append(translation, rule->text, raw + strcspn(raw, "=&"));
-    if (rule->action == RENAME_MS) translation->end = stpcpy(translation->end, "ms");
-    if (rule->action != RENAME_ENUM) return;
-
-    for (char *c = start; *c; c++)
-        *c = (char)(*c == '_' ? '-' : tolower((unsigned char)*c));
+static void normalize_enum(char *text) {
+    for (; *text; text++)
+        *text = (char)(*text == '_' ? '-' : tolower((unsigned char)*text));
 }
 
-static int translate_query(struct translation *translation, const struct rule *rules,
-                           pawl_error *error) {
+/* `rule` renames the parameter, or is NULL. The parser refuses a key that results twice. */
+static void copy_param(struct translation *translation, const struct url_param *param,
+                       const struct rule *rule, const char *raw) {
+    struct setting *setting = &translation->settings[translation->n_settings++];
+    char *start = translation->end;
+
+    *setting = (struct setting){.source = param->key, .is_written = true};
+    snprintf(setting->key, sizeof setting->key, "%s", rule ? rule->text : param->key);
+    snprintf(setting->value, sizeof setting->value, "%s", param->value);
+
+    append(translation, rule ? rule->text : "", rule ? raw + strcspn(raw, "=&") : raw);
+    if (rule && rule->action == RENAME_MS) translation->end = stpcpy(translation->end, "ms");
+    if (rule && rule->action == RENAME_ENUM) {
+        normalize_enum(start);
+        normalize_enum(setting->value);
+    }
+}
+
+static int add_settings(struct translation *translation, const struct url_param *param,
+                        const struct rule *rule, pawl_error *error) {
+    struct setting added = {.source = param->key};
+    int length;
+
+    for (const char *text = rule->text;
+         sscanf(text, " %63[^=]=%63s%n", added.key, added.value, &length) == 2; text += length) {
+        struct setting *setting = find_setting(translation, added.key);
+        if (setting && rule->action == DEFAULT) continue;
+        if (setting && strcmp(setting->value, added.value) != 0)
+            return error_set(error, PAWL_EINVALID, NULL,
+                             "url %.250s: %s and %s contradict each other; remove one",
+                             translation->url->redacted, setting->source, param->key);
+        if (!setting) *(setting = &translation->settings[translation->n_settings++]) = added;
+
+        /* No parameter can say tls-verify=on, which is the default. */
+        if (setting->is_written || rule->action == ASSUME || strcmp(added.value, "on") == 0)
+            continue;
+        append(translation, added.key, "");
+        translation->end += sprintf(translation->end, "=%s", added.value);
+        setting->is_written = true;
+    }
+    return PAWL_OK;
+}
+
+/* Copies the parameters that keep their values, and refuses those that pawl cannot apply. */
+static int copy_params(struct translation *translation, const struct rule *rules,
+                       pawl_error *error) {
     const struct url *url = translation->url;
     const char *raw = strchr(url->rest, '?');
 
     for (size_t i = 0; i < url->n_params; i++, raw = strchr(raw, '&')) {
         const struct url_param *param = &url->params[i];
         const struct rule *rule = find_rule(rules, param);
-        raw++;
-        if (!rule) {
-            append(translation, "", raw);
-            continue;
-        }
+        const char *problem = rule && rule->action == REFUSE ? rule->text : NULL;
 
-        translation->changed = true;
-        translation->tls |= rule->action == REQUIRE_TLS;
-        translation->verify |= rule->action == REQUIRE_VERIFY;
-        translation->plain |= rule->action == REQUIRE_PLAIN;
-        if (rule->action == RENAME || rule->action == RENAME_ENUM || rule->action == RENAME_MS)
-            append_renamed(translation, rule, raw);
-        if (rule->action == IMPLY && !is_overridden(url, param, rule->text) &&
-            !strstr(translation->query, rule->text))
-            append(translation, rule->text, "");
-        if (rule->action == REFUSE)
+        if (rule && rule->action == DROP && url_matches("*ssl*=* *tls*=* *verify*=*", param->value))
+            problem = "its value contains a TLS setting; join parameters with an unescaped '&'";
+        if (problem)
             return error_set(error, PAWL_EINVALID, NULL, "url %.250s: cannot apply %s: %s",
-                             url->redacted, param->key, rule->text);
+                             url->redacted, param->key, problem);
+
+        raw++;
+        translation->changed |= rule != NULL;
+        if (!rule || (rule->action >= RENAME && rule->action <= RENAME_MS))
+            copy_param(translation, param, rule, raw);
     }
     return PAWL_OK;
 }
 
-static int apply_tls(struct translation *translation, const char **scheme, pawl_error *error) {
-    bool tls = translation->tls || translation->verify || url_matches("rediss redlocks", *scheme);
-    if (!tls) return PAWL_OK;
-    if (translation->plain || strcmp(*scheme, "redis+unix") == 0)
+static int translate_query(struct translation *translation, const struct rule *rules,
+                           pawl_error *error) {
+    const struct url *url = translation->url;
+    int code = copy_params(translation, rules, error);
+
+    /* Defaults come last, when all other settings are known. */
+    for (enum action action = IMPLY; action <= DEFAULT; action++) {
+        for (size_t i = 0; i < url->n_params && code == PAWL_OK; i++) {
+            const struct rule *rule = find_rule(rules, &url->params[i]);
+            if (rule && rule->action == action)
+                code = add_settings(translation, &url->params[i], rule, error);
+        }
+    }
+    return code;
+}
+
+/* Only a URL of sentinels has the parameter tls. The others select TLS with their scheme. */
+static int apply_redis_tls(struct translation *translation, const char **scheme,
+                           pawl_error *error) {
+    const struct setting *tls = find_setting(translation, "tls");
+    if (!tls || tls->is_written) return PAWL_OK; /* the backend refuses an unknown value */
+
+    bool is_on = strcmp(tls->value, "on") == 0;
+    if (url_matches(is_on ? "redis+unix" : "rediss redlocks", *scheme))
         return error_set(error, PAWL_EINVALID, NULL,
                          "url %s: one setting requires TLS and another excludes it; remove one",
                          translation->url->redacted);
-    if (translation->verify && url_matches("*[?&]tls-verify=off*", translation->query))
-        return error_set(
-            error, PAWL_EINVALID, NULL,
-            "url %s: one setting requires verification and another turns it off; remove one",
-            translation->url->redacted);
+    if (!is_on) return PAWL_OK;
 
     if (strcmp(*scheme, "redis") == 0) *scheme = "rediss";
     if (strcmp(*scheme, "redlock") == 0) *scheme = "redlocks";
@@ -348,11 +411,16 @@ int url_translate(const struct url *url, char **ret, pawl_error *error) {
 
     size_t size = strlen(url->rest) + (url->n_params + 1) * REPLACEMENT_MAX;
     char *query = calloc(1, size);
-    if (!query) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    struct setting *settings = calloc(url->n_params * SETTINGS_MAX + 1, sizeof *settings);
+    if (!query || !settings) {
+        free(query);
+        free(settings);
+        return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    }
 
-    struct translation translation = {.url = url, .query = query, .end = query};
+    struct translation translation = {url, query, query, settings};
     int code = translate_query(&translation, rules, error);
-    if (code == PAWL_OK) code = apply_tls(&translation, &scheme, error);
+    if (code == PAWL_OK) code = apply_redis_tls(&translation, &scheme, error);
 
     *ret = NULL;
     if (code == PAWL_OK && (translation.changed || strcmp(scheme, url->scheme) != 0) &&
@@ -360,6 +428,8 @@ int url_translate(const struct url *url, char **ret, pawl_error *error) {
         code = error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
 
     explicit_bzero(query, size);
+    explicit_bzero(settings, translation.n_settings * sizeof *settings);
     free(query);
+    free(settings);
     return code;
 }

@@ -5,10 +5,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#define REQUEST_TIMEOUT_MS 5000 /* the default for a wait_ms parameter */
-#define SLOW_START_MS                                                                              \
-    20000 /* for a first connection, unless the URL or the caller has a timeout                    \
-           */
+#define REQUEST_TIMEOUT_MS 5000   /* the default for a wait_ms parameter */
+#define SLOW_START_MS 20000       /* for a first connection; see pool.h */
 #define MIN_REQUEST_TIMEOUT_MS 50 /* a request is not worth sending with less time */
 
 struct rtt {

@@ -95,6 +95,21 @@ static void *ip_of(struct sockaddr_storage *address) {
                                          : (void *)&((struct sockaddr_in6 *)address)->sin6_addr;
 }
 
+bool resolve_is_loopback(const char *host, struct deadline deadline) {
+    struct address_list list;
+    if (resolve(NULL, host, 0, deadline, &list, &(pawl_error)PAWL_ERROR_INIT) != OP_OK)
+        return false;
+
+    for (int i = 0; i < list.n; i++) {
+        const void *ip = ip_of(&list.address[i]);
+        if (list.address[i].ss_family == AF_INET
+                ? *(const unsigned char *)ip != 127
+                : !IN6_IS_ADDR_LOOPBACK((const struct in6_addr *)ip))
+            return false;
+    }
+    return true;
+}
+
 void resolve_peer(int fd, char ret[64]) {
     struct sockaddr_storage remote;
     struct sockaddr_storage local;

@@ -52,6 +52,9 @@ enum op_result resolve_connect_next(struct resolver *resolver, const char *host,
                                     struct address_cursor *cursor, struct deadline deadline,
                                     int *ret_fd, pawl_error *error);
 
+/* Returns whether the host has only loopback addresses. Returns false if the lookup fails. */
+bool resolve_is_loopback(const char *host, struct deadline deadline);
+
 /* resolve_peer writes the remote address of a socket, or THIS_MACHINE if it is the same as the
  * local address. It writes an empty string if the socket is not connected. */
 #define THIS_MACHINE "this machine"

@@ -27,6 +27,13 @@ const char *tls_options_finish(struct tls_options *options, const struct url *ur
 /* Returns whether the URL has set an option, which a connection without TLS could not apply. */
 bool tls_options_are_set(const struct tls_options *options);
 
+/* Implements admin_ops.transport for a URL with TLS. */
+struct transport tls_options_transport(const struct tls_options *options);
+
+/* Implements it for a URL without TLS. */
+struct transport tls_plain_transport(const struct url_host *hosts, size_t n_hosts, const char *fix,
+                                     struct deadline deadline);
+
 /* Opens a TLS connection and waits for the handshake. The caller keeps ownership of `fd`. */
 enum op_result tls_connect(int fd, const struct tls_options *options, const char *host,
                            const char *node, struct deadline deadline, struct tls **ret,

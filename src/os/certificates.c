@@ -7,6 +7,10 @@ static const char *trusted_getenv(const char *name) {
     return getuid() == geteuid() && getgid() == getegid() ? getenv(name) : NULL;
 }
 
+const char *certificates_home(void) {
+    return trusted_getenv("HOME");
+}
+
 const char *certificates_system_bundle(void) {
     static const char *const bundles[] = {
         "/etc/ssl/certs/ca-certificates.crt",                /* Debian, Alpine, Arch */

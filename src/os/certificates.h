@@ -8,4 +8,7 @@
 /* Returns the path of a PEM bundle: SSL_CERT_FILE, or else the distribution's. Returns NULL if only
  * SSL_CERT_DIR is set, or if the system has no bundle. */
 const char *certificates_system_bundle(void);
+
+/* Returns $HOME, where a client library may look for the user's authorities, or NULL. */
+const char *certificates_home(void);
 #endif

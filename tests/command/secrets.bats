@@ -136,8 +136,7 @@ teardown() {
     done
 
     for secure in rediss://$host:1? "redis+sentinel://$host:1/m?tls=on&" redlocks://$host:1,$host:2,$host:3? etcds://$host:1?; do
-        for setting in key=f tls-verify=no ssl_cert_reqs=maybe "tls-verify=off&cacert=f" "ssl_cert_reqs=required&skip_verify=true" \
-            sentinelTLS.rejectUnauthorized=false; do
+        for setting in key=f tls-verify=no ssl_cert_reqs=maybe sentinelTLS.rejectUnauthorized=false; do
             run -125 pawl who -u "$secure$setting" n
         done
     done

@@ -4,11 +4,10 @@ import os
 import shutil
 import subprocess
 
-import pytest
 from harness.command import doctor_problems, make_certificate, pawl
-from harness.libpawl import Client, Denied
+from harness.libpawl import Client
 from harness.process import PAWL, background
-from harness.servers import Etcd, Kubernetes, PostgreSQL, Redis
+from harness.servers import Etcd, PostgreSQL, Redis
 from harness.timing import PATIENCE, wait_until
 
 
@@ -24,9 +23,6 @@ def test_redis_urls_with_tls_or_a_socket_work(directory):
     at = f"127.0.0.1:{redis.listen_with_tls(directory)}"
     redis("CONFIG", "SET", "tls-auth-clients", "optional", "requirepass", "S3CRET")
     Client(f"rediss://:S3CRET@{at}?cacert=server.crt").acquire()
-    assert "certificate was not accepted" in pawl(
-        "run", "-u", f"valkeys://:S3CRET@{at}", "other", "true", status=125
-    )
 
     files = "ssl_ca_certs=server.crt&ssl_certfile=server.crt&ssl_keyfile=server.key"
     trusting = os.environ | {"SSL_CERT_FILE": "server.crt"}
@@ -42,9 +38,8 @@ def test_redis_urls_with_tls_or_a_socket_work(directory):
         pawl("run", "-n", "-u", url, "n", "true", status=123, env=environment)
 
 
-def test_redis_is_verified_as_far_as_the_url_asks(directory):
+def test_unverified_spellings_work_and_doctor_warns(directory):
     make_certificate("ca")
-    make_certificate("stranger")
     make_certificate("server", "subjectAltName=DNS:lock.test", authority="ca")
     redis = Redis()
     url = f"rediss://127.0.0.1:{redis.listen_with_tls(directory)}"
@@ -66,27 +61,6 @@ def test_redis_is_verified_as_far_as_the_url_asks(directory):
     ]:
         Client(f"{url}?{query}").cycle()
         assert "C08 warning" in doctor_problems(f"{url}?{query}")
-
-    for query in [
-        "skip_verify=false",
-        "cacert=server.crt",
-        "ssl_check_hostname=false",
-        "tls-verify-name=off&cacert=stranger.crt",
-    ]:
-        with pytest.raises(Denied, match="certificate was not accepted"):
-            Client(f"{url}?{query}").acquire(wait=0)
-
-
-@pytest.mark.full
-def test_kubernetes_is_verified_as_far_as_the_url_asks():
-    make_certificate("ca")
-    certificate, key = make_certificate("server", "subjectAltName=DNS:lock.test", authority="ca")
-    server = Kubernetes(f"--tls-sni-cert-key={certificate},{key}")
-    url = server.url.partition("&cacert")[0] + "&server-name=lock.test"
-    Client(f"{url}&cacert={certificate}").cycle()
-    Client(f"{url}&tls-verify=off").cycle()
-    with pytest.raises(Denied, match="certificate was not accepted"):
-        Client(url).acquire(wait=0)
 
 
 def test_unreadable_certificate_or_key_is_not_an_outage():

@@ -13,6 +13,13 @@ static void start(struct backend *backend, const struct client_info *client) {
     backend->ttl_ms = client->ttl_ms;
 }
 
+static struct transport describe_transport(struct backend_conn *conn, struct deadline deadline) {
+    const struct etcd_config *config = &conn->backend->config;
+    if (config->tls) return tls_options_transport(&config->tls_options);
+    return tls_plain_transport(config->hosts, config->n_hosts,
+                               "enable TLS on the members, and write etcds://", deadline);
+}
+
 static const struct conn_ops conn_ops = {
     .open = etcd_open,
     .start = start,
@@ -31,6 +38,7 @@ static const struct admin_ops admin_ops = {
     .list = etcd_list,
     .break_lock = etcd_break,
     .doctor = etcd_doctor,
+    .transport = describe_transport,
     .tokens = etcd_token_get_or_advance,
     .update_period = etcd_update_period,
 };

@@ -12,11 +12,15 @@ static bool is_false(const char *value) {
     return value && strcmp(value, "false") == 0;
 }
 
-/* Returns the problem, or NULL. A URL that asks for TLS without a mode gets the strictest one. */
+/* Returns the problem, or NULL. A URL that asks for TLS without a mode gets the strictest one.
+ *
+ * No mode checks the authority without the name, because libmariadb has one switch for both. With
+ * that switch off, it logs in without TLS if the server offers none, and some versions ignore the
+ * authority. */
 static const char *parse_ssl_mode(const struct url *url, struct blocking_config *config) {
     static const char *const modes[] = {"disable disabled", "prefer preferred",
-                                        "require required trust", "verify[_-]ca",
-                                        "verify[_-]identity verify[_-]full"};
+                                        "require required trust",
+                                        "verify-ca verify-identity verify-full"};
     const char *mode = url_param(url, "ssl-mode");
     const char *ssl = url_param(url, "ssl");
     const char *verify = url_param(url, "ssl-verify-server-cert");
@@ -41,10 +45,11 @@ static const char *parse_ssl_mode(const struct url *url, struct blocking_config 
 
     if ((is_false(ssl) && config->ssl_mode != SSL_DISABLED) ||
         (wants_tls && config->ssl_mode < SSL_REQUIRED) ||
-        (is_true(verify) && config->ssl_mode < SSL_VERIFY_CA))
+        (is_true(verify) && config->ssl_mode != SSL_VERIFY_IDENTITY) ||
+        (is_false(verify) && (config->ssl_mode == SSL_VERIFY_IDENTITY || config->ssl_ca)))
         return "the TLS settings contradict each other; keep only ssl-mode and the files";
-    if (config->ssl_mode == SSL_VERIFY_CA && !config->ssl_ca)
-        return "ssl-mode=verify-ca requires ssl-ca=FILE";
+
+    if (config->ssl_ca) config->ssl_mode = SSL_VERIFY_IDENTITY;
     return NULL;
 }
 
@@ -81,6 +86,9 @@ int sql_parse_url(const struct url *url, struct blocking_config *config, pawl_er
         problem = "name a database, as in mysql://USER:PASSWORD@HOST/DATABASE";
     if ((url->user && url_param(url, "user")) || (url->password && url_param(url, "password")))
         problem = "the user or the password is given twice";
+    if (url_param(url, "sslcert") && url_param(url, key ? "ssl-cert" : "ssl-ca"))
+        problem = "a certificate is given twice; remove sslcert";
+    if (*host == '/' && url_param(url, "socket")) problem = "the socket is given twice";
     if (url->n_hosts > 1) problem = "name one host, which always leads to the primary";
     if (problem) return error_set(error, PAWL_EINVALID, NULL, "url %s: %s", url->redacted, problem);
     return url_reject_unknown_params(url, error);

@@ -1,5 +1,6 @@
 /* The MySQL checks of `pawl doctor`. They need no special privileges. */
 #include "backends/mysql/sql.h"
+#include "net/resolve.h"
 
 /* Only MariaDB runs the comment. Its timeouts are off if they are 0. */
 #define IDLE_LIMIT_S                                                                               \
@@ -34,23 +35,21 @@ static const struct check {
      IDLE_LIMIT_S " > 600"},
 };
 
-/* M04: The URL asks for TLS, but does not verify the server's name. Another host could pose as the
- * server. */
-static const struct doctor_finding unverified_server = {
-    .id = "M04",
-    .level = PAWL_CHECK_WARNING,
-    .subject = "TLS",
-    .observed = "the server's identity is not verified",
-    .reason = "another host can pose as the server and grant locks",
-    .fix = "set ssl-mode=verify-identity, and name the server's authority with ssl-ca=FILE",
-};
+struct transport sql_transport(struct backend_conn *conn, struct deadline deadline) {
+    const struct blocking_config *config = blocking_session_of(conn)->config;
+    struct transport transport = {
+        .security = TRANSPORT_PLAIN,
+        .is_local = config->socket || resolve_is_loopback(config->host, deadline),
+        .fix = "set ssl-mode=verify-identity, and name a private authority with ssl-ca=FILE",
+    };
+    if (config->ssl_mode == SSL_REQUIRED) transport.security = TRANSPORT_ANY_SERVER;
+    if (config->ssl_mode == SSL_VERIFY_IDENTITY) transport.security = TRANSPORT_VERIFIED;
+    return transport;
+}
 
 enum op_result sql_doctor(struct backend_conn *conn, doctor_report_fn *report, void *data,
                           struct deadline deadline, pawl_error *error) {
     struct blocking_session *session = blocking_session_of(conn);
-    if (session->config->ssl_mode == SSL_REQUIRED || session->config->ssl_mode == SSL_VERIFY_CA)
-        report(&unverified_server, data);
-
     for (size_t i = 0; i < sizeof checks / sizeof *checks; i++) {
         struct doctor_finding finding = checks[i].finding;
         enum op_result result =

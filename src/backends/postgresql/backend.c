@@ -61,6 +61,7 @@ static const struct admin_ops admin_ops = {
     .list = pg_admin_list,
     .break_lock = pg_admin_break_lock,
     .doctor = pg_doctor,
+    .transport = pg_transport,
     .tokens = pg_admin_tokens,
     .init = pg_init,
     .init_script = pawl_sql,

@@ -33,6 +33,10 @@ static enum op_result break_lock(struct backend_conn *conn, const struct lock_re
     return pg_admin_break_lock(unwrap(conn), request, immediate, deadline, ret, error);
 }
 
+static struct transport transport(struct backend_conn *conn, struct deadline deadline) {
+    return pg_transport(unwrap(conn), deadline);
+}
+
 static enum op_result doctor(struct backend_conn *conn, doctor_report_fn *report, void *data,
                              struct deadline deadline, pawl_error *error) {
     return pg_doctor(unwrap(conn), report, data, deadline, error);
@@ -59,6 +63,7 @@ static const struct admin_ops admin_ops = {
     .list = list,
     .break_lock = break_lock,
     .doctor = doctor,
+    .transport = transport,
     .tokens = tokens,
     .init = init,
     .init_script = pawl_sql,

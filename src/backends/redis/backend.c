@@ -1,6 +1,7 @@
 /* The operation table of the Redis backend, and the lifetime of a client. */
 #include "backends/redis/cluster.h"
 #include "backends/redis/conn.h"
+#include "net/resolve.h"
 #include "os/clock.h"
 #include "os/poller.h"
 #include "os/random.h"
@@ -99,6 +100,22 @@ static void redis_check(struct backend_conn *conn, struct call *call) {
     redis_submit(conn, &command, on_pong, call);
 }
 
+static struct transport describe_transport(struct backend_conn *conn, struct deadline deadline) {
+    const struct resp_config *config = &conn->backend->config;
+    if (config->tls) return tls_options_transport(&config->tls_options);
+
+    struct transport transport = tls_plain_transport(
+        config->hosts, config->n_hosts,
+        "enable TLS on the servers, and write rediss://, or tls=on for sentinels", deadline);
+
+    /* A local sentinel or cluster node can name remote servers. */
+    struct redis_node **nodes = conn->cluster ? conn->cluster->nodes : &conn->node;
+    for (int i = 0; transport.is_local && i < (conn->cluster ? conn->cluster->n_nodes : 1); i++)
+        transport.is_local =
+            !nodes[i]->address.port || resolve_is_loopback(nodes[i]->address.host, deadline);
+    return transport;
+}
+
 const struct conn_ops redis_conn_ops = {
     .open = redis_open,
     .start = redis_start,
@@ -131,6 +148,7 @@ static const struct admin_ops admin_ops = {
     .list = redis_list,
     .break_lock = redis_break,
     .doctor = redis_doctor,
+    .transport = describe_transport,
     .tokens = redis_tokens,
     .update_period = redis_update_period,
     .fence = &redis_fence_ops,

@@ -147,6 +147,13 @@ static void redlock_check(struct backend_conn *conn, struct call *call) {
                  &handlers);
 }
 
+static struct transport describe_transport(struct backend_conn *conn, struct deadline deadline) {
+    const struct resp_config *config = &conn->backend->config;
+    if (config->tls) return tls_options_transport(&config->tls_options);
+    return tls_plain_transport(config->hosts, config->n_hosts,
+                               "enable TLS on the instances, and write redlocks://", deadline);
+}
+
 static const struct conn_ops conn_ops = {
     .open = redlock_open,
     .start = redlock_start,
@@ -179,6 +186,7 @@ static const struct lease_ops lease_ops = {
 static const struct admin_ops admin_ops = {
     .list = redlock_list,
     .doctor = redlock_doctor,
+    .transport = describe_transport,
     .tokens = redlock_tokens,
     .init = redlock_init,
 };

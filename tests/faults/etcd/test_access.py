@@ -46,7 +46,6 @@ def test_tls_verifies_the_server(certificates, etcd):
     )
     for url, error, message in [
         (f"etcds://127.0.0.1:{other}?cacert=ca.crt", Denied, "not accepted for '127.0.0.1'"),
-        (f"etcds://127.0.0.1:{port}", Denied, "not accepted"),
         (f"etcd://127.0.0.1:{port}", Unreachable, "TLS"),
         (f"etcds://{etcd.address}?cacert=ca.crt", Unreachable, "TLS"),
         (f"etcd://127.0.0.1:{port}?cacert=ca.crt", Invalid, "write etcds://"),

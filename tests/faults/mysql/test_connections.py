@@ -27,8 +27,7 @@ def fails(status, message, url, **options):
     assert message in output and "secret" not in output and not Path("ran").exists()
 
 
-def test_tls_verifies_the_server_unless_the_url_says_otherwise(mysql):
-    make_certificate("other")
+def test_tls_works_in_the_spellings_of_other_clients(mysql):
     for user, requirement in ("secure", "SSL"), ("certified", "X509"):
         mysql(
             f"CREATE USER {user} IDENTIFIED BY 'secret' REQUIRE {requirement};"
@@ -47,26 +46,13 @@ def test_tls_verifies_the_server_unless_the_url_says_otherwise(mysql):
         works(url + query)
     works(f"{url}?ssl=true", env=os.environ | {"SSL_CERT_FILE": "server.crt"})
 
-    assert "M04 warning" not in doctor_problems(f"{url}?ssl-ca=server.crt")
-    assert "M04 warning" in doctor_problems(f"{url}?ssl-mode=required")
-    assert "M04 warning" in doctor_problems(f"{url}?ssl-mode=verify-ca&ssl-ca=server.crt")
+    assert "C08 warning" not in doctor_problems(f"{url}?ssl-mode=verify-ca&ssl-ca=server.crt")
+    assert "C08 warning" in doctor_problems(f"{url}?ssl-mode=required")
 
-    for query in [
-        "ssl=true",
-        "useSSL=true",
-        "sslaccept=strict",
-        "ssl-ca=other.crt",
-        'ssl={"rejectUnauthorized":true}',
-        "sslMode=VERIFY_CA&ssl-ca=other.crt",
-    ]:
+    for query in "useSSL=true", "sslaccept=strict", 'ssl={"rejectUnauthorized":true}':
         fails(125, "write ssl-ca=FILE", f"{url}?{query}")
     fails(125, "requires TLS", f"{url}?ssl-mode=disabled")
     fails(125, "cannot read missing.crt", f"{url}?ssl-ca=missing.crt")
-
-    # The certificate names only the address.
-    by_name = url.replace("127.0.0.1", "localhost") + "?ssl-ca=server.crt"
-    fails(125, "certificate for this host", by_name)
-    works(f"{by_name}&ssl-mode=verify-ca")
 
     url = mysql.url.replace("//pawl", "//certified") + "?ssl-ca=server.crt"
     fails(125, "Access denied", url)

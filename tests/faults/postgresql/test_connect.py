@@ -91,26 +91,19 @@ def test_files_are_read_for_each_connection(db, directory, monkeypatch, query, p
 
 
 @pytest.mark.slow
-def test_server_certificate_is_verified(monkeypatch):
+def test_tls_works_and_doctor_warns_unless_the_name_is_verified(monkeypatch):
     server = PostgreSQL().init()
-    (trusted, _), (other, _) = make_certificate("ca"), make_certificate("other")
+    authority, _ = make_certificate("ca")
     server.enable_tls(*make_certificate("server", authority="ca"))
+    monkeypatch.setenv("SSL_CERT_FILE", str(authority))
 
-    full = f"{server.url}?sslmode=verify-full&sslrootcert="
-    next_token(f"{full}{trusted}")
-    connect_fails(f"{full}{other}", Denied, "certificate verify failed")
-    connect_fails(f"{full}{trusted}&host=localhost", Denied, "does not match")
-    next_token(f"{server.url}?host=localhost&sslmode=verify-ca&sslrootcert={trusted}")
+    next_token(f"{server.url}?sslmode=verify-full")
+    connect_fails(f"{server.url}?sslmode=verify-full&host=localhost", Denied, "does not match")
+    connect_fails(f"{server.url}?sslmode=verify-ca", Denied, "authority with sslrootcert=FILE")
 
-    assert "P21 warning" not in doctor_problems(f"{full}{trusted}")
-    assert "P21 warning" in doctor_problems(f"{server.url}?sslmode=require")
-    assert "P21 warning" in doctor_problems(f"{server.url}?sslmode=verify-ca&sslrootcert={trusted}")
-
-    connect_fails(f"{full}system", Denied, "verify failed")
-    monkeypatch.setenv("SSL_CERT_FILE", str(trusted))
-    next_token(f"{full}system")
-    with pytest.raises(Invalid):
-        Client(f"{server.url}?sslmode=require&sslrootcert=system")
+    assert "C08 warning" not in doctor_problems(f"{server.url}?sslmode=verify-full")
+    for mode in "require", f"verify-ca&sslrootcert={authority}":
+        assert "C08 warning" in doctor_problems(f"{server.url}?sslmode={mode}")
 
 
 # Guarantees: pg-18

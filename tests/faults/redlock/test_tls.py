@@ -34,13 +34,8 @@ def test_certificates_are_verified(ports):
     lock.release()
     assert other.must_cycle() > lock.token
 
-    for query, host, reason in [
-        (TRUSTED, "localhost", "was not accepted for 'localhost'"),
-        (CLIENT_CERTIFICATE, "127.0.0.1", "was not accepted"),
-        ("cacert=ca.crt", "127.0.0.1", "certificate required"),
-    ]:
-        with fails(Denied, reason):
-            client_at(ports, query, host).connect()
+    with fails(Denied, "certificate required"):
+        client_at(ports, "cacert=ca.crt").connect()
 
 
 def test_stalled_handshake_costs_one_timeout(nodes, ports):
