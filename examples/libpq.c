@@ -18,7 +18,7 @@ static void run(PGconn *db, const char *statement, const char *parameter) {
     if (status == PGRES_COMMAND_OK || status == PGRES_TUPLES_OK) return;
 
     int code = pawl_fence_classify(PQerrorMessage(db), NULL);
-    errx(code == PAWL_GSTALE ? 121 : 1, "%s", PQerrorMessage(db));
+    errx(code == PAWL_ESTALE ? 121 : 1, "%s", PQerrorMessage(db));
 }
 
 /* Frees `statements`. */

@@ -14,7 +14,7 @@
 static void exit_on_error(int code, const pawl_error *error, const char *context) {
     if (code == PAWL_OK) return;
     fprintf(stderr, "%s: %s\n", context, error->message);
-    exit(code == PAWL_GSTALE ? 121 : 1);
+    exit(code == PAWL_ESTALE ? 121 : 1);
 }
 
 /* Simulates a request to a bank that uses `id` as an idempotency key. */

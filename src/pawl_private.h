@@ -4,7 +4,7 @@
  * version LIBPAWL_PRIVATE (see libpawl.map). The conventions of pawl.h and pawl_fence.h apply. */
 #ifndef PAWL_PRIVATE_H
 #define PAWL_PRIVATE_H
-#include "pawl.h"
+#include "pawl_binding.h"
 #include "pawl_fence.h"
 #include <stdbool.h>
 
@@ -161,11 +161,9 @@ typedef struct pawl_store pawl_store;
 /* Returns whether pawl_store_open takes `text` for a URL, and not for the path of a directory. */
 bool pawl_store_is_url(const char *text);
 
-/* Uses only the password callback of `options`, and does no I/O. `wait_ms` limits each request,
- * including its connection. With 0, a connection has the time that pawl_connect allows the first
- * one, and a request has 10 s, or 60 s in a prune. */
-int pawl_store_open(const char *text, const pawl_options *options, int64_t wait_ms,
-                    pawl_store **ret, pawl_error *error);
+/* Does no I/O. `wait_ms` limits each request, including its connection. With 0, a connection has
+ * the time that pawl_connect allows the first one, and a request has 10 s, or 60 s in a prune. */
+int pawl_store_open(const char *text, int64_t wait_ms, pawl_store **ret, pawl_error *error);
 
 /* `store` may be NULL. */
 void pawl_store_close(pawl_store *store);

@@ -83,7 +83,7 @@ static int handle_event(const pawl_event *event, int *running, pawl_error *error
     if (event->code) return error_set(error, event->code, NULL, "%s", event->message);
     if (event->type == PAWL_EVENT_GRANTED) return pawl_release_async(event->lock, error);
 
-    pawl_lock_unref(event->lock);
+    pawl_release(event->lock, 0, NULL);
     if (end_cycle(event->user)) return begin_async_cycle(event->user, error);
     --*running;
     return PAWL_OK;

@@ -7,7 +7,7 @@
  * so they are left to the kernel, which releases them after the last thread has ended. */
 #ifndef PAWL_BINDINGS_EXIT_H
 #define PAWL_BINDINGS_EXIT_H
-#include <pawl.h>
+#include <pawl_binding.h>
 #include <stdbool.h>
 
 /* Returns false if memory is exhausted. */

@@ -3,7 +3,7 @@
 package pawl
 
 /*
-#include <pawl.h>
+#include <pawl_binding.h>
 
 static int start_acquire(pawl_client *client, const char *name, pawl_acquire_options options,
                          uintptr_t id, int64_t budget_ms, pawl_lock **lock, pawl_error *error) {

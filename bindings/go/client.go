@@ -3,7 +3,7 @@
 package pawl
 
 /*
-#include <pawl.h>
+#include <pawl_binding.h>
 
 static pawl_options default_options(void) {
     return (pawl_options)PAWL_OPTIONS_INIT;
@@ -59,7 +59,7 @@ func (config Config) Open(url string) (*Client, error) {
 	}
 
 	options := C.default_options()
-	options.first_password = password
+	options.password = password
 	options.flags = C.PAWL_PROBLEM_EVENTS
 	options.margin_ms = milliseconds(config.Margin)
 	options.label = args.optionalString(config.Label)

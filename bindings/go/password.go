@@ -2,7 +2,7 @@
 
 package pawl
 
-// #include <pawl.h>
+// #include <pawl_binding.h>
 import "C"
 
 import (

@@ -329,9 +329,9 @@ static int run_timeline(struct demo *demo, struct worker *first, struct worker *
     wait_until(demo, timing->stall_ms);
     if (demo->use_processes) kill(first->pid, SIGCONT);
     result = worker_request(first, (struct task){.kind = TASK_WRITE, .balance = STALE_BALANCE});
-    if (result.code && result.code != PAWL_GSTALE) return report_failure(&result, first->name);
+    if (result.code && result.code != PAWL_ESTALE) return report_failure(&result, first->name);
 
-    ret->refused = result.code == PAWL_GSTALE;
+    ret->refused = result.code == PAWL_ESTALE;
     print_step(demo, first->name, "resumes with an expired lock and writes balance 1500: %s%s%s",
                result_color(ret->refused), ret->refused ? "REFUSED" : "accepted",
                *result_color(true) ? "\033[0m" : "");

@@ -19,7 +19,7 @@ enum { EXIT_NO_FENCE = 1, PROGRESS_INTERVAL_MS = 2000 };
 
 /* Logs the error of a call, unless `code` is PAWL_OK. A refusal does not name the server. */
 static int report(int code, const char *name, const pawl_error *error) {
-    if (code >= PAWL_GSTALE) return log_error(exit_code(code), name, "%s", error->message);
+    if (code >= PAWL_ESTALE) return log_error(exit_code(code), name, "%s", error->message);
     return code ? log_pawl_error(name, error) : 0;
 }
 

@@ -97,7 +97,7 @@ static const char *code_name(int code) {
                                         "lost",    "unreachable", "denied",  "unsafe",
                                         "invalid", "unsupported", "internal"};
     if (code == PAWL_ETICKET) return "ticket";
-    if (code >= PAWL_GSTALE) return code == PAWL_GSTALE ? "stale" : "unsafe";
+    if (code >= PAWL_ESTALE) return code == PAWL_ESTALE ? "stale" : "unsafe";
     return code >= 0 && code <= PAWL_EINTERNAL ? names[code] : "unknown";
 }
 

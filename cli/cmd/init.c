@@ -74,11 +74,9 @@ static int print_script(pawl_client *client, int64_t floor, const struct roles *
 
 static int set_access(const struct common_options *common, const struct roles *roles) {
     pawl_error error = PAWL_ERROR_INIT;
-    pawl_options options;
     pawl_store *store = NULL;
-    make_client_options(common, &options);
 
-    int code = pawl_store_open(common->url, &options, common->timeout_ms, &store, &error);
+    int code = pawl_store_open(common->url, common->timeout_ms, &store, &error);
     if (!code && roles->grant) code = pawl_store_set_access(store, roles->grant, true, &error);
     if (!code && roles->revoke) code = pawl_store_set_access(store, roles->revoke, false, &error);
     pawl_store_close(store);

@@ -6,19 +6,17 @@
 #ifndef PAWL_CLI_COMMON_CONFIG_H
 #define PAWL_CLI_COMMON_CONFIG_H
 #include <stdbool.h>
-#include <stddef.h>
 #include <stdint.h>
 
 enum { CONFIG_TTL_MIN_MS = 100, CONFIG_TTL_MAX_MS = 24 * 3600 * 1000 };
 
 struct config {
-    char *url;                    /* includes the password and TLS parameters, or NULL if unset */
-    char *file;                   /* the file that set the URL */
-    struct config_origin *origin; /* NULL if the URL has no password; never freed */
-    char *label;                  /* NULL if unset */
-    int64_t ttl_ms;               /* 0 if unset */
-    int for_correctness;          /* -1 if unset */
-    int log_json;                 /* -1 if unset */
+    char *url;           /* includes the password and TLS parameters, or NULL if unset */
+    char *file;          /* the file that set the URL */
+    char *label;         /* NULL if unset */
+    int64_t ttl_ms;      /* 0 if unset */
+    int for_correctness; /* -1 if unset */
+    int log_json;        /* -1 if unset */
 };
 #define CONFIG_INIT {.for_correctness = -1, .log_json = -1}
 
@@ -28,9 +26,6 @@ int config_read(const char *profile, struct config *ret);
 
 /* Like config_read without a profile, for a caller that has its own URL. */
 int config_read_defaults(struct config *ret);
-
-/* A pawl_password_fn that takes a config.origin, and reads the file again if it has changed. */
-int config_current_password(char *buffer, size_t size, void *origin);
 
 void config_free(struct config *config);
 #endif

@@ -16,8 +16,6 @@ void make_client_options(const struct common_options *common, pawl_options *ret)
     *ret = (pawl_options)PAWL_OPTIONS_INIT;
     ret->ttl_ms = common->ttl_ms;
     ret->label = common->label;
-    ret->password = common->origin ? config_current_password : NULL;
-    ret->password_data = common->origin;
     ret->for_correctness = common->for_correctness;
 }
 
@@ -120,7 +118,7 @@ int read_piped_password(const char **url) {
 
     pawl_error error = PAWL_ERROR_INIT;
     const char *password = find_piped_password(url_param(parsed, "password-file"));
-    if (!password && password_attach(parsed, NULL, NULL, NULL, &error))
+    if (!password && password_attach(parsed, NULL, &error))
         return log_pawl_error(NULL, &error);
     if (!password) password = parsed->password;
     if (!password) return 0; /* the scheme has no login */
@@ -146,20 +144,15 @@ static int resolve_store(const char *argument, struct config *config, const char
 
 int open_store(const char *argument, const char *name, int64_t wait_ms, pawl_store **ret) {
     pawl_error error = PAWL_ERROR_INIT;
-    pawl_options options = PAWL_OPTIONS_INIT;
     struct config config = CONFIG_INIT;
     const char *text;
     int code = reject_secret("the name", name);
     if (!code) code = resolve_store(argument, &config, &text);
     if (code) return code;
 
-    options.password = config.origin ? config_current_password : NULL;
-    options.password_data = config.origin;
-
     /* An error would print the path of a directory, and this one has a password in it. */
     if (!pawl_store_is_url(text)) code = reject_secret("the store", argument);
-    if (!code && pawl_store_open(text, &options, wait_ms, ret, &error))
-        code = log_pawl_error(name, &error);
+    if (!code && pawl_store_open(text, wait_ms, ret, &error)) code = log_pawl_error(name, &error);
     config_free(&config);
     return code;
 }

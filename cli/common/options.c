@@ -303,7 +303,6 @@ static int select_url(const struct subcommand *subcommand, struct common_options
 
     common->url = config->url ? config->url : "file:";
     common->url_source = config->url ? config->file : "default";
-    common->origin = config->origin;
     return 0;
 }
 

@@ -43,9 +43,8 @@ enum {
 struct common_options {
     const char *url;        /* never NULL with COMMON_URL */
     const char *url_source; /* "-u", "PAWL_URL", "default", or the path of a configuration file */
-    struct config_origin *origin; /* NULL unless the configuration supplied a password */
-    bool url_is_explicit;         /* the URL or profile was given on the command line */
-    const char *label;            /* may be NULL */
+    bool url_is_explicit;   /* the URL or profile was given on the command line */
+    const char *label;      /* may be NULL */
     int64_t ttl_ms;
     int64_t timeout_ms; /* see has_timeout; 0 selects the library's default */
     bool json;

@@ -33,11 +33,11 @@ int exit_code(int pawl_code) {
         return EXIT_UNREACHABLE;
     case PAWL_EUNSAFE:
     case PAWL_EUNSUPPORTED:
-    case PAWL_GWRONGLOCK:
-    case PAWL_GBADTOKEN:
-    case PAWL_GNOTOKEN:
+    case PAWL_EWRONGLOCK:
+    case PAWL_EBADTOKEN:
+    case PAWL_ENOTOKEN:
         return EXIT_REFUSED;
-    case PAWL_GSTALE:
+    case PAWL_ESTALE:
         return EXIT_STALE;
     default:
         return EXIT_FAILED;

@@ -24,7 +24,7 @@ enum {
     EXIT_NOT_FOUND = 127
 };
 
-/* Maps a PAWL_E* or PAWL_G* code to an exit code. */
+/* Maps a PAWL_E* code to an exit code. */
 int exit_code(int pawl_code);
 
 /* parse_options sets these from -v, -q and --log. */

@@ -59,7 +59,7 @@ int seal_check(struct seal *seal, pawl_error *error) {
     int code = pawl_store_seal(seal->stores[0], &grant, 0, NULL, &cause);
 
     /* A refused token still shows that the fence works. */
-    if (code == PAWL_OK || code >= PAWL_GSTALE) return PAWL_OK;
+    if (code == PAWL_OK || code >= PAWL_ESTALE) return PAWL_OK;
     *error = cause;
     return code;
 }

@@ -132,9 +132,9 @@ static void add_run(struct metrics_file *metrics, const struct run_result *resul
     struct metrics_class *class = metrics_class(&metrics->counters, metrics->class);
     bool granted = result->granted;
     if (result->outcome == OUTCOME_NOT_ACQUIRED &&
-        result->code >= PAWL_GSTALE) { /* --seal was refused */
+        result->code >= PAWL_ESTALE) { /* --seal was refused */
         granted = true;
-        class->stale += result->code == PAWL_GSTALE;
+        class->stale += result->code == PAWL_ESTALE;
     }
 
     if (!granted) {

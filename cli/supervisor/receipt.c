@@ -82,10 +82,10 @@ static const char *outcome_name(const struct run_result *result) {
     case PAWL_ETICKET:
     case PAWL_EUNSAFE:
     case PAWL_EUNSUPPORTED:
-    case PAWL_GSTALE:
-    case PAWL_GWRONGLOCK:
-    case PAWL_GBADTOKEN:
-        return "refused"; /* the PAWL_G* codes come from --seal */
+    case PAWL_ESTALE:
+    case PAWL_EWRONGLOCK:
+    case PAWL_EBADTOKEN:
+        return "refused"; /* the refusals of a fence come from --seal */
     default:
         return "error";
     }

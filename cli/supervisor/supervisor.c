@@ -277,7 +277,7 @@ static bool seal_stores(struct supervisor *self) {
                           self->sock, &error);
 
     /* A stale token ends --repeat, unless it is stale because the lock has passed on. */
-    if (code == PAWL_GSTALE && options->repeat && pawl_verify(self->lock, 0, NULL) != PAWL_OK)
+    if (code == PAWL_ESTALE && options->repeat && pawl_verify(self->lock, 0, NULL) != PAWL_OK)
         code = PAWL_ELOST;
     if (code) set_not_acquired(self, code, &error);
     return code == PAWL_OK;

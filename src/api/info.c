@@ -80,6 +80,6 @@ PAWL_EXPORT const char *pawl_strerror(int code) {
         "damaged token",
         "no token",
     };
-    if (code >= PAWL_GSTALE && code <= PAWL_GNOTOKEN) return refusal_texts[code - PAWL_GSTALE];
+    if (code >= PAWL_ESTALE && code <= PAWL_ENOTOKEN) return refusal_texts[code - PAWL_ESTALE];
     return code >= 0 && code <= PAWL_ETICKET ? texts[code] : "unknown code";
 }

@@ -146,7 +146,7 @@ static int evaluate_record(struct once *once, const struct period_record *last, 
     }
 }
 
-/* Returns PAWL_GSTALE if a later holder has stored its token. */
+/* Returns PAWL_ESTALE if a later holder has stored its token. */
 static int send_update(struct once *once, pawl_error *error) {
     pawl_client *client = once->lock->client;
     struct admin_call call = once->call;
@@ -161,7 +161,7 @@ static int send_update(struct once *once, pawl_error *error) {
     } while (queries_check_in(&call, result));
 
     if (result == OP_REJECTED)
-        return error_set(error, PAWL_GSTALE, NULL,
+        return error_set(error, PAWL_ESTALE, NULL,
                          "the record has a higher token; if the token counter was lowered, start "
                          "the job once with pawl run --rerun");
     return result == OP_OK ? PAWL_OK : request_error(&call.error, error);
@@ -190,7 +190,7 @@ static int update_record(struct once *once, pawl_error *error) {
 
     /* Storing the token is a seal: afterwards, no earlier holder can commit. */
     int seal_code = store(once, NULL, error);
-    if (seal_code && seal_code != PAWL_GSTALE) return seal_code;
+    if (seal_code && seal_code != PAWL_ESTALE) return seal_code;
 
     /* The record only advances, so "done" is final even for a holder that has been replaced. */
     struct period_record last = {0};
@@ -219,8 +219,8 @@ static bool verify_or_mark_lost(pawl_lock *lock, int64_t wait_ms) {
 /* Translates the results of the record into those of a lock. */
 static int translate_code(pawl_lock *lock, int code, int64_t wait_ms) {
     if (code == PAWL_ETIMEOUT) return PAWL_EUNREACHABLE;
-    if (code == PAWL_GSTALE && !verify_or_mark_lost(lock, wait_ms)) return PAWL_ELOST;
-    return code == PAWL_GSTALE ? PAWL_EUNSAFE : code;
+    if (code == PAWL_ESTALE && !verify_or_mark_lost(lock, wait_ms)) return PAWL_ELOST;
+    return code == PAWL_ESTALE ? PAWL_EUNSAFE : code;
 }
 
 static int run_once(struct once *once, const pawl_period *period, int64_t wait_ms,

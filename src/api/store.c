@@ -32,8 +32,7 @@ static int out_of_memory(pawl_error *error) {
 
 /* --- opening --- */
 
-static int open_server(pawl_store *store, const char *text, const pawl_options *options,
-                       pawl_error *error) {
+static int open_server(pawl_store *store, const char *text, pawl_error *error) {
     const struct backend_ops *ops = NULL;
     int code = url_parse(text, &store->url, error);
     if (code) return code;
@@ -47,7 +46,7 @@ static int open_server(pawl_store *store, const char *text, const pawl_options *
                          "SQLite, see docs/fencing.md",
                          store->url->scheme);
 
-    code = password_attach(store->url, options->password, options->password_data, NULL, error);
+    code = password_attach(store->url, NULL, error);
     if (code) return code;
 
     struct backend_caps caps = ops->caps;
@@ -68,8 +67,8 @@ PAWL_EXPORT bool pawl_store_is_url(const char *text) {
     return text[strcspn(text, ":/")] == ':' || url_reject_foreign_form(text, NULL) != PAWL_OK;
 }
 
-PAWL_EXPORT int pawl_store_open(const char *text, const pawl_options *options, int64_t wait_ms,
-                                pawl_store **ret, pawl_error *error) {
+PAWL_EXPORT int pawl_store_open(const char *text, int64_t wait_ms, pawl_store **ret,
+                                pawl_error *error) {
     pawl_store *store = calloc(1, sizeof *store);
     if (!store) return out_of_memory(error);
 
@@ -78,7 +77,7 @@ PAWL_EXPORT int pawl_store_open(const char *text, const pawl_options *options, i
     store->ops = &directory_fence_ops;
     store->context.directory = store->directory;
     if (pawl_store_is_url(text))
-        code = open_server(store, text, options, error);
+        code = open_server(store, text, error);
     else if (!*text)
         code = error_set(error, PAWL_EINVALID, NULL, "the path of the directory is empty");
     else if (!fs_absolute(text, store->directory))
@@ -183,12 +182,12 @@ static int seal(pawl_store *store, const struct fence *claim) {
     struct fence stored = {0};
 
     /* Not every server can detect a damaged token, and only a suspicious one costs a request. */
-    bool is_suspicious = fence_check(&stored, claim, false) == PAWL_GBADTOKEN;
+    bool is_suspicious = fence_check(&stored, claim, false) == PAWL_EBADTOKEN;
     int code = is_suspicious ? read_fence(store, claim->lock, &stored) : PAWL_OK;
-    if (!code && fence_check(&stored, claim, false) == PAWL_GBADTOKEN) code = PAWL_GBADTOKEN;
+    if (!code && fence_check(&stored, claim, false) == PAWL_EBADTOKEN) code = PAWL_EBADTOKEN;
     if (!code) code = begin(store);
     if (!code) code = store->ops->seal(context, claim);
-    if (code < PAWL_GSTALE || context->error.code == code) return code;
+    if (code < PAWL_ESTALE || context->error.code == code) return code;
 
     int read_code = read_fence(store, claim->lock, &stored);
     return read_code ? read_code : fence_refuse(code, &stored, claim, NULL, &context->error);

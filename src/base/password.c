@@ -8,7 +8,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-/* Protects url->set_password of all URLs. No other mutex is locked under it. */
+/* Protects password_source.current of all URLs. No other mutex is locked under it. */
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
 
 static void lock_passwords(void) {
@@ -24,24 +24,18 @@ __attribute__((constructor)) static void register_fork_handlers(void) {
 }
 
 int password_set(const struct url *url, const char *text, pawl_error *error) {
-    if (!url->set_password)
-        return error_set(error, PAWL_EINVALID, NULL,
-                         "cannot set the password; pass first_password when you open the handle");
+    if (!url->password_source.current)
+        return error_set(
+            error, PAWL_EINVALID, NULL,
+            "cannot set the password; set the option `password` when you open the client");
     if (!text) return PAWL_OK;
     if (strlen(text) >= PASSWORD_SIZE)
         return error_set(error, PAWL_EINVALID, NULL, "a password has at most %d bytes",
                          PASSWORD_SIZE - 1);
 
     lock_passwords();
-    password_erase(url->set_password);
-    strcpy(url->set_password->text, text);
-    unlock_passwords();
-    return PAWL_OK;
-}
-
-static int read_set_password(char *buffer, size_t size, void *data) {
-    lock_passwords();
-    memcpy(buffer, data, size);
+    password_erase(url->password_source.current);
+    strcpy(url->password_source.current->text, text);
     unlock_passwords();
     return PAWL_OK;
 }
@@ -70,11 +64,11 @@ static bool read_file(const char *path, struct password_buffer *buffer) {
 const char *password_read(const struct password_source *source, const char *fallback,
                           struct password_buffer *buffer) {
     if (*source->file) return read_file(source->file, buffer) ? buffer->text : fallback;
-    if (!source->callback) return fallback;
+    if (!source->current) return fallback;
 
-    *buffer->text = 0;
-    if (source->callback(buffer->text, PASSWORD_SIZE, source->data) != PAWL_OK) return fallback;
-    buffer->text[PASSWORD_SIZE - 1] = 0;
+    lock_passwords();
+    *buffer = *source->current;
+    unlock_passwords();
     return buffer->text;
 }
 
@@ -98,38 +92,29 @@ static bool has_login(const char *scheme) {
     return strcmp(scheme, "file") != 0 && strcmp(scheme, "mem") != 0 && strcmp(scheme, "dir") != 0;
 }
 
-static int attach_first(struct url *url, const char *first, pawl_error *error) {
-    url->set_password = malloc(sizeof *url->set_password);
-    if (!url->set_password) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    return password_set(url, first, error);
+static int attach_option(struct url *url, const char *password, pawl_error *error) {
+    url->password_source.current = malloc(sizeof *url->password_source.current);
+    if (!url->password_source.current)
+        return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    return password_set(url, password, error);
 }
 
-int password_attach(struct url *url, pawl_password_fn *callback, void *data, const char *first,
-                    pawl_error *error) {
-    AUTO_PASSWORD buffer;
-    const char *password = buffer.text;
-
-    if (first) {
-        if (callback || url_param(url, "password-file"))
-            return error_set(error, PAWL_EINVALID, NULL,
-                             "url %s: the password has two sources; remove password-file or the "
-                             "password function",
-                             url->redacted);
-        int code = attach_first(url, first, error);
-        if (code) return code;
-        callback = read_set_password;
-        data = url->set_password;
-    }
-    if (!has_login(url->scheme)) return PAWL_OK;
-
+int password_attach(struct url *url, const char *password, pawl_error *error) {
     const char *file = url_param(url, "password-file");
+    if (password && file)
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "url %s: the password has two sources; remove password-file or the "
+                         "option `password`",
+                         url->redacted);
+
+    int code = password ? attach_option(url, password, error) : PAWL_OK;
+    if (code || !has_login(url->scheme) || (!password && !file)) return code;
+
+    AUTO_PASSWORD buffer;
     if (file) {
-        int code = attach_file(url, file, &buffer, error);
+        code = attach_file(url, file, &buffer, error);
         if (code) return code;
-    } else {
-        url->password_source = (struct password_source){.callback = callback, .data = data};
-        password = password_read(&url->password_source, NULL, &buffer);
-        if (!password) return PAWL_OK;
+        password = buffer.text;
     }
 
     if (url->password) explicit_bzero(url->password, strlen(url->password));

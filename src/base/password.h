@@ -7,11 +7,10 @@
 #define PASSWORD_SIZE 8192 /* access tokens of cloud providers take a few kilobytes */
 #define PASSWORD_PATH_SIZE 1024
 
-/* A source owns no memory and can be copied. A zeroed source supplies no password. */
+/* A copy of a source is valid for as long as its URL. A zeroed source supplies no password. */
 struct password_source {
     char file[PASSWORD_PATH_SIZE];
-    pawl_password_fn *callback;
-    void *data;
+    struct password_buffer *current; /* what password_set has stored, or NULL; the URL owns it */
 };
 
 struct password_buffer {
@@ -25,13 +24,12 @@ static inline void password_erase(struct password_buffer *buffer) {
 /* Declares a buffer that is erased when it goes out of scope. */
 #define AUTO_PASSWORD __attribute__((cleanup(password_erase))) struct password_buffer
 
-/* Sets url->password_source from the parameter password-file, the callback or the first password,
- * and stores the current password in url->password. The last two are optional. */
+/* Sets url->password_source from the parameter password-file or from `password`, which may be NULL,
+ * and stores the current password in url->password. */
 struct url;
-int password_attach(struct url *url, pawl_password_fn *callback, void *data, const char *first,
-                    pawl_error *error);
+int password_attach(struct url *url, const char *password, pawl_error *error);
 
-/* Replaces the first password of password_attach, unless `text` is NULL. Thread-safe. */
+/* Replaces the `password` of password_attach, unless `text` is NULL. Thread-safe. */
 int password_set(const struct url *url, const char *text, pawl_error *error);
 
 /* Returns the current password, or `fallback` if the source has none at the moment. */

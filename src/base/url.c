@@ -601,8 +601,8 @@ void url_free(struct url *url) {
     free_secret(url->rest);
     free(url->user);
     free_secret(url->password);
-    if (url->set_password) explicit_bzero(url->set_password, sizeof *url->set_password);
-    free(url->set_password);
+    if (url->password_source.current) password_erase(url->password_source.current);
+    free(url->password_source.current);
 
     for (size_t i = 0; i < url->n_hosts; i++)
         free(url->hosts[i].host);

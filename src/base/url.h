@@ -34,7 +34,6 @@ struct url {
     bool user_is_public;                    /* false if `user` may be a password */
     char *password;                         /* NULL if absent */
     struct password_source password_source; /* set by password_attach */
-    struct password_buffer *set_password;   /* for password_set, or NULL */
     struct url_host *hosts;
     size_t n_hosts;
     char *path;     /* excludes the '/' that ends the host list; "" if absent, or with keywords */

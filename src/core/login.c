@@ -8,7 +8,8 @@
 #define MAX_RETRIES 2
 
 bool login_report(pawl_client *client, int code) {
-    if (code != PAWL_EDENIED || !client->service.url->set_password || client->state != CLIENT_OPEN)
+    if (code != PAWL_EDENIED || !client->service.url->password_source.current ||
+        client->state != CLIENT_OPEN)
         return false;
 
     event_queue_post(&client->events, &client->login.events, PAWL_EVENT_DENIED);

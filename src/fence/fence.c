@@ -27,10 +27,10 @@ static int check_grant(const pawl_grant *grant, pawl_error *error) {
             "a grant must name its lock's backend: a URL scheme in lower case, such as "
             "\"redis\", or \"" PAWL_UNKNOWN_BACKEND "\" for a token from elsewhere");
     if (grant->token == 0)
-        return error_set(error, PAWL_GNOTOKEN, NULL,
+        return error_set(error, PAWL_ENOTOKEN, NULL,
                          "cannot fence with token 0; use a lock that has a fencing token");
     if (grant->token < 0 || (uint64_t)grant->token > TOKEN_MAX)
-        return error_set(error, PAWL_GBADTOKEN, NULL,
+        return error_set(error, PAWL_EBADTOKEN, NULL,
                          "bad token %" PRId64 ": a token is between 1 and 2^53-1", grant->token);
     return PAWL_OK;
 }
@@ -69,15 +69,15 @@ int fence_check(const struct fence *stored, const struct fence *claim, bool sing
     /* Tokens never run ahead of the clock, so a token far above both the fence and the clock is
      * probably corrupt. Accepting it would lock out every later holder. */
     if (claim->token > max_i64(stored->token, claim->at_ms * 1000) + TOKEN_DAY_US)
-        return PAWL_GBADTOKEN;
+        return PAWL_EBADTOKEN;
     if (is_local(claim->backend) && *stored->backend && !is_local(stored->backend))
-        return PAWL_GWRONGLOCK;
+        return PAWL_EWRONGLOCK;
 
-    if (claim->token != stored->token) return claim->token < stored->token ? PAWL_GSTALE : PAWL_OK;
+    if (claim->token != stored->token) return claim->token < stored->token ? PAWL_ESTALE : PAWL_OK;
 
     bool is_own_seal = claim->seal_id && claim->seal_id == stored->seal_id;
-    if (claim->is_strict_seal && !is_own_seal) return PAWL_GSTALE;
-    return single_use && stored->has_written ? PAWL_GSTALE : PAWL_OK;
+    if (claim->is_strict_seal && !is_own_seal) return PAWL_ESTALE;
+    return single_use && stored->has_written ? PAWL_ESTALE : PAWL_OK;
 }
 
 /* --- refusals --- */
@@ -106,7 +106,7 @@ static int refuse_stale(const struct fence *stored, const struct fence *claim, c
                  stored->has_written ? "written" : "sealed", stored->writer, age);
     if (claim->token == stored->token)
         return error_set(
-            error, PAWL_GSTALE, node, "stale token %" PRId64 "%s: %s. Nothing was changed.",
+            error, PAWL_ESTALE, node, "stale token %" PRId64 "%s: %s. Nothing was changed.",
             claim->token, origin,
             claim->is_strict_seal ? FENCE_TIE_ADVICE : "a single-use token writes only once");
 
@@ -122,15 +122,15 @@ static int refuse_stale(const struct fence *stored, const struct fence *claim, c
                  " If new holders are refused too, as after a failover or a move to a new service, "
                  "run pawl token advance URL --to %" PRId64 ".",
                  stored->token);
-    return error_set(error, PAWL_GSTALE, node,
+    return error_set(error, PAWL_ESTALE, node,
                      "stale token %" PRId64 "; current is %" PRId64 "%s. Nothing was changed.%s",
                      claim->token, stored->token, origin, advice);
 }
 
 int fence_refuse(int code, const struct fence *stored, const struct fence *claim, const char *node,
                  pawl_error *error) {
-    if (code == PAWL_GSTALE) return refuse_stale(stored, claim, node, error);
-    if (code == PAWL_GWRONGLOCK)
+    if (code == PAWL_ESTALE) return refuse_stale(stored, claim, node, error);
+    if (code == PAWL_EWRONGLOCK)
         return error_set(error, code, node,
                          "local token %" PRId64 ": it comes from a %s: lock, which does not "
                          "exclude the holders of the %s: lock that was used here before. Nothing "

@@ -59,8 +59,8 @@ struct fence {
  * errors of pawl_fence_sql. */
 int fence_claim(const pawl_grant *grant, const char *writer, struct fence *ret, pawl_error *error);
 
-/* Returns PAWL_OK if `claim` may seal `stored` at claim->at_ms, and otherwise PAWL_GSTALE,
- * PAWL_GWRONGLOCK or PAWL_GBADTOKEN. `single_use` refuses a token that has already written. */
+/* Returns PAWL_OK if `claim` may seal `stored` at claim->at_ms, and otherwise PAWL_ESTALE,
+ * PAWL_EWRONGLOCK or PAWL_EBADTOKEN. `single_use` refuses a token that has already written. */
 int fence_check(const struct fence *stored, const struct fence *claim, bool single_use);
 
 /* Describes such a refusal, and returns `code`. `node` names the store. */

@@ -1,4 +1,4 @@
-# Passwords from pipes and from the configuration. tests/faults/test_logins.py covers each backend.
+# Passwords from pipes and files. tests/faults/test_logins.py covers each backend.
 # Servers: redis
 load helper
 
@@ -6,32 +6,14 @@ setup() {
     pawl_setup
     cd "$BATS_TEST_TMPDIR"
     pids=()
-    chmod 600 "$PAWL_CONFIG"
 }
 
 teardown() { [ ${#pids[@]} = 0 ] || kill "${pids[@]}"; }
-
-configure() { printf '[p]\nurl = %s\npassword = %s\n' "$1" "$2" >"$PAWL_CONFIG"; }
 
 # set_redis_password PASSWORD: also closes the user's connections.
 set_redis_password() {
     redis-cli -p "$PAWL_TEST_REDIS_PORT" ACL SETUSER app on resetpass ">$1" '~*' '&*' +@all
     redis-cli -p "$PAWL_TEST_REDIS_PORT" CLIENT KILL USER app
-}
-
-# start_job OPTION...: the job runs until finish_job.
-start_job() {
-    "$PAWL_BIN" run -t 10m "$@" n sh -c 'touch started; until [ -e finish ]; do sleep 0.05; done' \
-        2>job.err 3>&- &
-    job=$!
-    pids+=("$job")
-    wait_until 30 test -e started
-}
-
-finish_job() {
-    touch finish
-    unset 'pids[-1]'
-    wait "$job"
 }
 
 @test "a password from a pipe or a descriptor serves every connection" {
@@ -50,31 +32,21 @@ finish_job() {
 }
 
 # Guarantees: run-12
-@test "a holder and its seal use the changed password of the configuration" {
+@test "a holder and its seal use a changed password file" {
     url=redis://app@127.0.0.1:$PAWL_TEST_REDIS_PORT
     set_redis_password old
-    configure "$url" old
+    echo old >secret
+    printf '[p]\nurl = %s?password-file=secret\n' "$url" >"$PAWL_CONFIG"
     "$PAWL_BIN" run --repeat -u @p --seal @p leader \
         sh -c 'echo >>rounds; until [ -e finish ]; do sleep 0.05; done; rm finish' 3>&- &
     pids=($!)
     wait_until 30 test -s rounds
 
-    configure "$url" changed
+    echo changed >secret
     set_redis_password changed
     rm rounds
     touch finish
     wait_until 60 test -s rounds
-}
-
-@test "the password of another server in the configuration is not used" {
-    set_redis_password old
-    configure "redis://app@127.0.0.1:$PAWL_TEST_REDIS_PORT" old
-    start_job -u @p
-    configure redis://app@127.0.0.2 other
-    set_redis_password old
-    finish_job
-    grep "restart pawl" job.err
-    run -1 pawl who -u "$PAWL_TEST_REDIS" n
 }
 
 @test "a password file must be usable and unambiguous" {

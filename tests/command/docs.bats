@@ -128,7 +128,7 @@ EOF
 
 @test "every exit code and error code is on the troubleshooting page" {
     statuses=$(sed -n 's/^    EXIT_[A-Z_]* = \(1[0-9][0-9]\).*/\1/p' "$top/cli/common/output.h")
-    errors=$(sed -n '/^enum pawl_code/,/^}/p' "$top/include/pawl.h" | grep -v 'not an error' | grep -oE 'PAWL_[EG][A-Z]+')
+    errors=$(sed -n '/^enum pawl_code/,/^}/p' "$top/include/pawl.h" | grep -v 'not an error' | grep -oE 'PAWL_E[A-Z]+')
     [ -n "$statuses" ]
     [ -n "$errors" ]
     for code in $statuses $errors; do

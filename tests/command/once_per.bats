@@ -338,11 +338,11 @@ EOF
     [ -n "${PAWL_TEST_REDIS:-}" ] || skip "no redis-server"
     set_user="redis-cli -p $PAWL_TEST_REDIS_PORT ACL SETUSER cron"
     $set_user on '>first' '~*' '&*' +@all
-    printf 'url = redis://cron@127.0.0.1:%s\npassword = first\n' "$PAWL_TEST_REDIS_PORT" >"$PAWL_CONFIG"
-    chmod 600 "$PAWL_CONFIG"
-    unset PAWL_URL
+    secret=$BATS_TEST_TMPDIR/secret
+    echo first >"$secret"
+    export PAWL_URL="redis://cron@127.0.0.1:$PAWL_TEST_REDIS_PORT?password-file=$secret"
 
-    daily rotated sh -c "$set_user resetpass '>second'; sed -i s/first/second/ $PAWL_CONFIG"
+    daily rotated sh -c "$set_user resetpass '>second'; echo second >$secret"
     daily rotated false
 
     run -122 --separate-stderr daily --receipt receipt unrecorded $set_user resetkeys '~pawl:[^%]*' '~pawl:%[^o]*'

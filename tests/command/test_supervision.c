@@ -325,17 +325,17 @@ static const struct story supervisor_stories[] = {
      "0: no outcome, 'cannot fork: Resource temporarily unavailable'"},
 
     {"a stale seal starts nothing",
-     {.seal_code = PAWL_GSTALE, .reply_ms = 1, .revoked_ms = 1},
+     {.seal_code = PAWL_ESTALE, .reply_ms = 1, .revoked_ms = 1},
      "0: try; "
      "1: signal 9 to the command, release within 5000, close, not acquired, code 101, waited 1, "
      "'failed on purpose'"},
     {"with --repeat, it counts as a loss if the lock has passed on",
-     {.options.repeat = true, .seal_code = PAWL_GSTALE, .reply_ms = 1, .revoked_ms = 1},
+     {.options.repeat = true, .seal_code = PAWL_ESTALE, .reply_ms = 1, .revoked_ms = 1},
      "0: try; "
      "1: verify, signal 9 to the command, release within 5000, close, not acquired, code 4, waited "
      "1, 'failed on purpose'"},
     {"but not otherwise",
-     {.options.repeat = true, .seal_code = PAWL_GSTALE},
+     {.options.repeat = true, .seal_code = PAWL_ESTALE},
      "0: try, verify, signal 9 to the command, release within 5000, close, not acquired, code 101, "
      "'failed on purpose'"},
     {"another failure of a seal needs no verification",

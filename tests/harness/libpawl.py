@@ -123,9 +123,7 @@ _Options = _struct(
     observe_data=c_void_p,
     pid=c_int64,
     max_pending=c_int64,
-    password=c_void_p,
-    password_data=c_void_p,
-    first_password=c_char_p,
+    password=c_char_p,
 )
 _Acquire = _struct(
     wait_ms=c_int64,

@@ -93,7 +93,7 @@ assert_exports_match_headers() { # LIBRARY SYMBOL_VERSION HEADER...
 }
 
 @test "symbols: the libraries export exactly the functions in their headers" {
-    assert_exports_match_headers "$LIB/libpawl.so.1" LIBPAWL_1 "$PREFIX/include/pawl.h" "$PREFIX/include/pawl_fence.h"
+    assert_exports_match_headers "$LIB/libpawl.so.1" LIBPAWL_1 "$PREFIX"/include/*.h
     assert_exports_match_headers "$LIB/libpawl.so.1" LIBPAWL_PRIVATE "$SOURCE/src/pawl_private.h"
 }
 

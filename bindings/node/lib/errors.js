@@ -24,9 +24,9 @@ const CODES = {
   ClosedError: ['PAWL_ECLOSED', 12],
   SkippedError: ['PAWL_ESKIPPED', 14],
   InvalidTicketError: ['PAWL_ETICKET', 16],
-  StaleTokenError: ['PAWL_GSTALE', 101],
-  WrongLockError: ['PAWL_GWRONGLOCK', 102],
-  BadTokenError: ['PAWL_GBADTOKEN', 103, 104],
+  StaleTokenError: ['PAWL_ESTALE', 101],
+  WrongLockError: ['PAWL_EWRONGLOCK', 102],
+  BadTokenError: ['PAWL_EBADTOKEN', 103, 104],
 };
 const LOST_REASONS = ['expired', 'revoked', 'session', 'max_hold', 'closed'];
 

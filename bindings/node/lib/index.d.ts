@@ -469,8 +469,7 @@ export class PawlError extends Error {
   readonly code:
     | `PAWL_E${'BUSY' | 'TIMEOUT' | 'LOST' | 'UNREACHABLE' | 'DENIED' | 'UNSAFE'}`
     | `PAWL_E${'INVALID' | 'UNSUPPORTED' | 'INTERNAL' | 'OVERLOAD' | 'SKIPPED' | 'CLOSED'}`
-    | 'PAWL_ETICKET'
-    | `PAWL_G${'STALE' | 'WRONGLOCK' | 'BADTOKEN'}`;
+    | `PAWL_E${'TICKET' | 'STALE' | 'WRONGLOCK' | 'BADTOKEN'}`;
   /** The lock that the error is about, or the first name of a set. */
   readonly lockName?: string;
   /** For a BusyError: who holds the lock, if that is known. */
@@ -544,17 +543,17 @@ export class ClosedError extends PawlError {
  * acquire the lock again and read again.
  */
 export class StaleTokenError extends PawlError {
-  readonly code: 'PAWL_GSTALE';
+  readonly code: 'PAWL_ESTALE';
 }
 
 /** The resource is bound to a different lock, or the fence refuses local locks. */
 export class WrongLockError extends PawlError {
-  readonly code: 'PAWL_GWRONGLOCK';
+  readonly code: 'PAWL_EWRONGLOCK';
 }
 
 /** The token is out of range or too far ahead, or a write to a protected table had no fence. */
 export class BadTokenError extends PawlError {
-  readonly code: 'PAWL_GBADTOKEN';
+  readonly code: 'PAWL_EBADTOKEN';
 }
 
 export {}; // only declarations with `export` are public

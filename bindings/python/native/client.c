@@ -22,7 +22,7 @@ static PyObject *client_open(PyObject *module, PyObject *args) {
     pawl_options options = PAWL_OPTIONS_INIT;
     if (!PyArg_ParseTuple(args, "(O&LLO&ppL)O&", to_text, &url, &options.ttl_ms, &options.margin_ms,
                           to_optional_text, &options.label, &options.for_correctness, &fenced,
-                          &options.max_pending, to_optional_text, &options.first_password))
+                          &options.max_pending, to_optional_text, &options.password))
         return NULL;
     options.flags = PAWL_PROBLEM_EVENTS | (fenced ? PAWL_FENCED : 0);
 

@@ -8,7 +8,7 @@
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
 #include <exit.h>
-#include <pawl.h>
+#include <pawl_binding.h>
 
 #define DEFAULT_WAIT 0
 
@@ -23,7 +23,7 @@ extern PyMethodDef client_functions[];
 extern PyMethodDef lock_functions[];
 extern PyMethodDef fence_functions[];
 
-/* Raises the exception for a PAWL_E* or PAWL_G* code, and returns NULL. `name` is the lock's name,
+/* Raises the exception for a PAWL_E* code, and returns NULL. `name` is the lock's name,
  * or NULL. */
 PyObject *raise_error(int code, const char *name, const pawl_error *error);
 PyObject *raise_message(int code, const char *message);

@@ -202,7 +202,7 @@ static int check(const struct fence_file *file, const struct fence *claim, bool 
 
     int code = fence_check(&file->fence, claim, single_use);
     if (code == PAWL_OK) return code;
-    if (code == PAWL_GSTALE) metrics_class(&process_metrics, claim->lock)->stale++;
+    if (code == PAWL_ESTALE) metrics_class(&process_metrics, claim->lock)->stale++;
 
     pawl_error refusal = PAWL_ERROR_INIT;
     fence_refuse(code, &file->fence, claim, path, &refusal);

@@ -51,10 +51,10 @@ static int change(struct fence_store *store, const char *text, const struct fenc
                          session->config->node, claim->lock);
 
     const char *message = mariadb.mysql_error(session->mysql);
-    if (strstr(message, "pawl_local_token")) return PAWL_GWRONGLOCK;
+    if (strstr(message, "pawl_local_token")) return PAWL_EWRONGLOCK;
     bool is_stale = strstr(message, "pawl_stale_token") || strstr(message, "pawl_other_backend") ||
                     strstr(message, "pawl_equal_token");
-    return is_stale ? PAWL_GSTALE : code;
+    return is_stale ? PAWL_ESTALE : code;
 }
 
 static int seal(struct fence_store *store, const struct fence *claim) {

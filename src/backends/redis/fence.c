@@ -65,8 +65,8 @@ static int change(struct fence_store *store, const char *operation, const struct
     AUTO_REPLY reply = request.result.reply;
     int code = check_result(store, &request, REDIS_REPLY_STRING);
     if (code || strcmp(reply->str, "ok") == 0) return code;
-    if (strcmp(reply->str, "local") == 0) return PAWL_GWRONGLOCK;
-    return strcmp(reply->str, "stale") == 0 ? PAWL_GSTALE : protocol_error(store);
+    if (strcmp(reply->str, "local") == 0) return PAWL_EWRONGLOCK;
+    return strcmp(reply->str, "stale") == 0 ? PAWL_ESTALE : protocol_error(store);
 }
 
 static int seal(struct fence_store *store, const struct fence *claim) {

@@ -1,7 +1,7 @@
 /* Helpers for the tests that run the public API against each backend, in real time. */
 #ifndef PAWL_TESTS_CONTRACT_CALLS_H
 #define PAWL_TESTS_CONTRACT_CALLS_H
-#include "pawl.h"
+#include "pawl_binding.h"
 #include "tests/c/contract/contract.h"
 #include <pthread.h>
 

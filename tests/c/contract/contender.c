@@ -18,7 +18,7 @@ static void open_backend(struct suite *suite, struct contender *contender) {
     pawl_error error = PAWL_ERROR_INIT;
 
     if (url_parse(suite->fixture->url(), &contender->url, &error) ||
-        password_attach(contender->url, NULL, NULL, NULL, &error))
+        password_attach(contender->url, NULL, &error))
         fail_msg("%s", error.message);
     if (ops->open(contender->url, &caps, &contender->backend, &error) != OP_OK)
         fail_msg("open: %s", error.message);

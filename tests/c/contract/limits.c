@@ -122,7 +122,7 @@ static void test_error_names_unknown_url_parameter(void **state) {
 
     snprintf(text, sizeof text, "%s%cbogus=1", valid_url, strchr(valid_url, '?') ? '&' : '?');
     assert_int_equal(url_parse(text, &url, &error), PAWL_OK);
-    assert_int_equal(password_attach(url, NULL, NULL, NULL, &error), PAWL_OK);
+    assert_int_equal(password_attach(url, NULL, &error), PAWL_OK);
     assert_int_equal(blocking_open(suite->backend, url, &backend, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EINVALID);
     assert_non_null(strstr(error.message, "bogus"));
@@ -186,7 +186,7 @@ static void test_open_creates_no_descriptor(void **state) {
     struct url *url;
 
     assert_int_equal(url_parse(suite->fixture->url(), &url, NULL), PAWL_OK);
-    assert_int_equal(password_attach(url, NULL, NULL, NULL, NULL), PAWL_OK);
+    assert_int_equal(password_attach(url, NULL, NULL), PAWL_OK);
     int before = count_open_fds();
     assert_int_equal(suite->backend->conn->open(url, &caps, &backend, NULL), OP_OK);
     assert_true(count_open_fds() <= before);

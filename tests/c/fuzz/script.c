@@ -268,7 +268,7 @@ static void run_fence_operation(const struct fence_ops *fences, char letter) {
     if (!code && page.n > 0) code = fences->remove(&store, &page, page.now_ms, &count);
     free(page.fences);
 
-    bool is_refusal = code == PAWL_GSTALE || code == PAWL_GWRONGLOCK || code == PAWL_GBADTOKEN;
+    bool is_refusal = code == PAWL_ESTALE || code == PAWL_EWRONGLOCK || code == PAWL_EBADTOKEN;
     record_blocking(!code ? OP_OK : is_refusal ? OP_REJECTED : OP_FAILED, &store.error);
 }
 

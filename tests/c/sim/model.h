@@ -3,7 +3,7 @@
 #ifndef PAWL_TESTS_SIM_MODEL_H
 #define PAWL_TESTS_SIM_MODEL_H
 #include "os/clock.h"
-#include "pawl.h"
+#include "pawl_binding.h"
 #include "tests/c/lib/fault.h"
 #include "tests/c/sim/scheduler.h"
 #include "tests/c/sim/world.h"

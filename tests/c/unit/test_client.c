@@ -17,7 +17,7 @@
 
 #include <cmocka.h>
 
-#include "pawl.h"
+#include "pawl_binding.h"
 
 #define AWAIT_NS (20 * NS_PER_S)
 

@@ -38,7 +38,7 @@ static void test_errno_description_is_appended(void **data) {
 static void test_control_characters_are_replaced(void **data) {
     (void)data;
     pawl_error error = PAWL_ERROR_INIT;
-    error_set(&error, PAWL_GSTALE, "a\rb", "by %s", "\033[2J\n \xC2\x9B \xD8\x9C \xFF é");
+    error_set(&error, PAWL_ESTALE, "a\rb", "by %s", "\033[2J\n \xC2\x9B \xD8\x9C \xFF é");
     assert_string_equal(error.message, "by ?[2J? ?? ?? ? é");
     assert_string_equal(error.node, "a?b");
 }
@@ -110,9 +110,9 @@ static void test_every_code_has_a_distinct_description(void **data) {
             assert_string_not_equal(pawl_strerror(code), pawl_strerror(other));
     }
 
-    assert_string_equal(pawl_strerror(PAWL_GSTALE), "stale token");
-    assert_string_equal(pawl_strerror(PAWL_GNOTOKEN), "no token");
-    assert_string_equal(pawl_strerror(PAWL_GNOTOKEN + 1), "unknown code");
+    assert_string_equal(pawl_strerror(PAWL_ESTALE), "stale token");
+    assert_string_equal(pawl_strerror(PAWL_ENOTOKEN), "no token");
+    assert_string_equal(pawl_strerror(PAWL_ENOTOKEN + 1), "unknown code");
     assert_string_equal(pawl_strerror(-1), "unknown code");
     assert_string_equal(pawl_strerror(PAWL_ETICKET + 1), "unknown code");
 }

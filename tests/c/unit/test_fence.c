@@ -34,9 +34,9 @@ static void test_refuses_bad_arguments(void **state) {
         {"a", 1, "x'); --", PAWL_EINVALID},
         {"a", 1, "", PAWL_EINVALID},
         {"a", 1, NULL, PAWL_EINVALID},
-        {"a", 0, "file", PAWL_GNOTOKEN},
-        {"a", -1, "file", PAWL_GBADTOKEN},
-        {"a", INT64_C(1) << 53, "file", PAWL_GBADTOKEN},
+        {"a", 0, "file", PAWL_ENOTOKEN},
+        {"a", -1, "file", PAWL_EBADTOKEN},
+        {"a", INT64_C(1) << 53, "file", PAWL_EBADTOKEN},
     };
     char **strings;
 
@@ -98,7 +98,7 @@ static void test_classifies_wrapped_errors(void **state) {
     const char *wrapped =
         "Failed query\nERROR: pawl: stale token 1 for lock 'a'\nCONTEXT: PL/pgSQL";
 
-    assert_int_equal(pawl_fence_classify(wrapped, &error), PAWL_GSTALE);
+    assert_int_equal(pawl_fence_classify(wrapped, &error), PAWL_ESTALE);
     assert_string_equal(error.message, "stale token 1 for lock 'a'");
     assert_int_equal(pawl_fence_classify("deadlock detected", &error), PAWL_OK);
     assert_int_equal(pawl_fence_classify(NULL, &error), PAWL_OK);

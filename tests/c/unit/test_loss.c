@@ -43,7 +43,7 @@ static int open_copy(const struct backend_ops *original, const char *url) {
     pawl_options options = PAWL_OPTIONS_INIT;
     options.ttl_ms = TTL_MS;
     options.flags = flags;
-    options.first_password = first_password;
+    options.password = first_password;
 
     backend = *original;
     conn_ops = *backend.conn;
@@ -298,7 +298,7 @@ static pawl_event await_event(void) {
 }
 
 static void check_password(struct backend_conn *conn, struct call *call) {
-    if (strcmp(client->service.url->set_password->text, "new") == 0) {
+    if (strcmp(client->service.url->password_source.current->text, "new") == 0) {
         mem_backend.lock->acquire(conn, call);
         return;
     }

@@ -10,7 +10,7 @@ import pymysql
 import redis
 from harness.libpawl import call, library
 
-PAWL_GSTALE = 101
+PAWL_ESTALE = 101
 PAWL_SEAL_REPEATABLE = 1
 ERRORS = sqlite3.Error, psycopg.Error, pymysql.Error, redis.RedisError
 
@@ -33,7 +33,7 @@ def _generate(function, *arguments):
 
 
 def is_stale(error):
-    return library.pawl_fence_classify(str(error).encode(), None) == PAWL_GSTALE
+    return library.pawl_fence_classify(str(error).encode(), None) == PAWL_ESTALE
 
 
 class Store:

@@ -73,10 +73,10 @@ static void request(int64_t token, bool is_seal) {
         if (token < before) report_violation(token, "it was accepted after a higher one");
         raise_to(&shared->accepted, token);
         if (!is_seal) raise_to(&shared->written, token);
-    } else if (code != PAWL_GSTALE || token >= shared->tried) {
+    } else if (code != PAWL_ESTALE || token >= shared->tried) {
         report_violation(token, error.message);
     }
-    shared->stale += code == PAWL_GSTALE;
+    shared->stale += code == PAWL_ESTALE;
 }
 
 static void begin_round(bool has_fence) {
@@ -98,10 +98,9 @@ static int remember_token(const pawl_fence_entry *fence, void *data) {
 
 /* Returns a description of what the directory has lost, or NULL. */
 static const char *find_loss(const char *directory) {
-    pawl_options options = PAWL_OPTIONS_INIT;
     pawl_store *store;
     int64_t fence = 0, data = 0;
-    assert_int_equal(pawl_store_open(directory, &options, 60000, &store, NULL), PAWL_OK);
+    assert_int_equal(pawl_store_open(directory, 60000, &store, NULL), PAWL_OK);
     assert_int_equal(pawl_store_list(store, LOCK, remember_token, &fence, NULL), PAWL_OK);
     pawl_store_close(store);
 

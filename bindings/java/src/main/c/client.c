@@ -39,13 +39,13 @@ jlong NATIVE(open, jbyteArray url, jlong ttl_ms, jlong margin_ms, jint max_pendi
     options.label = read_name(env, label, buffer);
     options.for_correctness = for_correctness;
     options.flags = PAWL_PROBLEM_EVENTS | (fenced ? PAWL_FENCED : 0);
-    options.first_password = take_text(env, password);
+    options.password = take_text(env, password);
     const char *text = take_text(env, url);
 
     pawl_client *client = NULL;
     pawl_error error = PAWL_ERROR_INIT;
     int code = text ? pawl_open(text, &options, &client, &error) : PAWL_EINTERNAL;
-    drop_text(env, password, options.first_password);
+    drop_text(env, password, options.password);
     drop_text(env, url, text);
     if (!text) return 0;
     if (!check(env, code, NULL, &error)) return 0;

@@ -3,7 +3,7 @@
 #ifndef PAWL_JAVA_CONVERT_H
 #define PAWL_JAVA_CONVERT_H
 #include "pawl_Native.h"
-#include <pawl.h>
+#include <pawl_binding.h>
 #include <stdbool.h>
 
 /* Defines a method of pawl.Native. The generated header checks its signature. */

@@ -119,7 +119,7 @@ final class Native {
     return UNPRINTABLE.matcher(message).replaceAll("?");
   }
 
-  /** Converts a PAWL_E* or PAWL_G* code. Their values are stable. Unknown strings are empty. */
+  /** Converts a PAWL_E* code. Their values are stable. Unknown strings are empty. */
   static RuntimeException exception(int code, String name, String text, String holder, int reason) {
     String message = about(name, text);
     RuntimeException result =
