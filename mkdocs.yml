@@ -90,6 +90,7 @@ nav:
       - Kubernetes: docs/backends/kubernetes.md
   - Reference:
       - docs/guarantees.md
+      - docs/compatibility.md
       - docs/glossary.md
       - docs/benchmarks.md
       - SECURITY.md
