@@ -118,8 +118,7 @@ int read_piped_password(const char **url) {
 
     pawl_error error = PAWL_ERROR_INIT;
     const char *password = find_piped_password(url_param(parsed, "password-file"));
-    if (!password && password_attach(parsed, NULL, &error))
-        return log_pawl_error(NULL, &error);
+    if (!password && password_attach(parsed, NULL, &error)) return log_pawl_error(NULL, &error);
     if (!password) password = parsed->password;
     if (!password) return 0; /* the scheme has no login */
 

@@ -100,7 +100,7 @@ static int attach_option(struct url *url, const char *password, pawl_error *erro
 }
 
 int password_attach(struct url *url, const char *password, pawl_error *error) {
-    const char *file = url_param(url, "password-file");
+    const char *file = has_login(url->scheme) ? url_param(url, "password-file") : NULL;
     if (password && file)
         return error_set(error, PAWL_EINVALID, NULL,
                          "url %s: the password has two sources; remove password-file or the "

@@ -228,43 +228,43 @@ static const struct story supervisor_stories[] = {
      "2000: release within 5000, close, ran, code 4, held 2000, 'failed on purpose'"},
     {"--once-per waits for one period, and records a success",
      {.options = {.period_ms = 60000, .wait_ms = PAWL_FOREVER}, .exit_ms = 1000},
-     "0: connect within 0, acquire within 60000, check the period within 5000, start; "
+     "0: connect within 0, acquire within 60000, check the period within 0, start; "
      "1000: signal 18 to the frontend, record the period, release within 5000, close, ran, held "
      "1000, recorded"},
     {"but not an interrupted job",
      {.options.period_ms = 60000, .exit_ms = 1000, .signal = SIGINT, .signal_ms = 100},
-     "0: try, check the period within 5000, start; "
+     "0: try, check the period within 0, start; "
      "1000: signal 18 to the frontend, release within 5000, close, ran, held 1000, interrupted by "
      "2"},
     {"nor a failed one",
      {.options.period_ms = 60000, .exit_ms = 1000, .status = EXIT(1)},
-     "0: try, check the period within 5000, start; "
+     "0: try, check the period within 0, start; "
      "1000: release within 5000, close, ran, status 0x100, held 1000"},
     {"a failure to record it is reported",
      {.options.period_ms = 60000, .exit_ms = 1000, .commit_code = PAWL_EDENIED},
-     "0: try, check the period within 5000, start; "
+     "0: try, check the period within 0, start; "
      "1000: signal 18 to the frontend, record the period, release within 5000, close, ran, held "
      "1000, not recorded"},
     {"a period that is done starts nothing",
      {.options.period_ms = 60000, .period_is_done = true},
-     "0: try, check the period within 5000, signal 9 to the command, release within 5000, close, "
+     "0: try, check the period within 0, signal 9 to the command, release within 5000, close, "
      "done, was granted"},
     {"nor does one that was skipped",
      {.options.period_ms = 60000, .period_code = PAWL_ESKIPPED},
-     "0: try, check the period within 5000, signal 9 to the command, release within 5000, close, "
+     "0: try, check the period within 0, signal 9 to the command, release within 5000, close, "
      "not acquired, code 14, was granted, 'failed on purpose'"},
     {"nor one that cannot be checked",
      {.options.period_ms = 60000, .period_code = PAWL_EDENIED},
-     "0: try, check the period within 5000, signal 9 to the command, release within 5000, close, "
+     "0: try, check the period within 0, signal 9 to the command, release within 5000, close, "
      "not acquired, code 6, 'failed on purpose'"},
     {"--rerun clears the period first",
      {.options = {.period_ms = 60000, .rerun = true}, .exit_ms = 1},
-     "0: try, clear the period within 5000, check the period within 5000, start; "
+     "0: try, clear the period within 0, check the period within 0, start; "
      "1: signal 18 to the frontend, record the period, release within 5000, close, ran, held 1, "
      "recorded"},
     {"and stops if it cannot",
      {.options = {.period_ms = 60000, .rerun = true}, .period_code = PAWL_EDENIED},
-     "0: try, clear the period within 5000, signal 9 to the command, release within 5000, close, "
+     "0: try, clear the period within 0, signal 9 to the command, release within 5000, close, "
      "not acquired, code 6, 'failed on purpose'"},
 
     {"the command starts when the status is erased",
