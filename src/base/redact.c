@@ -19,7 +19,7 @@ static bool has_password_before_host(const char *text) {
     if (!authority) return false;
 
     authority += strlen("//");
-    const char *at_sign = memrchr(authority, '@', strcspn(authority, "/"));
+    const char *at_sign = memrchr(authority, '@', strcspn(authority, "/?#"));
     return at_sign && memchr(authority, ':', (size_t)(at_sign - authority));
 }
 

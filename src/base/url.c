@@ -196,7 +196,8 @@ static int parse_authority(struct url *url, const char *from, const char *to, pa
     "prefix sentinel-user server-name service sslc* sslkey sslrootcert user while"
 
 /* The parameters that are shown even after a secret. */
-#define KNOWN_KEYS TEXT_KEYS " connect_timeout db hostaddr pooler port sslmode tls token"
+#define KNOWN_KEYS                                                                                 \
+    TEXT_KEYS " advisory-key connect_timeout db hostaddr pooler port socket sslmode tls token"
 
 /* Any other secret key is a guess, and may itself contain the password, as in "password:x". */
 #define EXACT_SECRET_KEYS "password sslpassword sentinel-password"
@@ -373,7 +374,12 @@ static int show_keywords(FILE *file, bool *after_secret, const char *text, pawl_
         char *copy = strndup(value + (*value == '\''), (size_t)(to - value) - (*value == '\''));
         int code = key && copy ? PAWL_OK : error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         if (!code && redact_is_misplaced(key, copy)) code = refuse_misplaced_secret(error);
-        if (!code && *value != '\'' && hides_setting(equals, to, redact_is_secret_key(key)))
+
+        /* In "password= dbname=app", libpq takes the second pair for the value of the first. */
+        bool lacks_value =
+            equals == name_end && value > equals + 1 && memchr(value, '=', (size_t)(to - value));
+        if (!code && *value != '\'' &&
+            (lacks_value || hides_setting(equals, to, redact_is_secret_key(key))))
             code = error_set(error, PAWL_EINVALID, NULL,
                              "invalid URL: a value contains another setting; separate keywords "
                              "with spaces, and put an empty or unusual value in single quotes");

@@ -177,8 +177,7 @@ static const struct rule postgresql_rules[] = {
     {"sslKey", "*", RENAME, "sslkey"},
     {"sslPassword", "*", RENAME, "sslpassword"},
     {"sslmode", "no-verify", IMPLY, "sslmode=require"},
-    {"requiressl", "1*", IMPLY, "sslmode=require"}, /* libpq would let it replace sslmode */
-    {"requiressl", "*", IMPLY, "sslmode=prefer"},
+    {"requiressl", "*", REFUSE, "it is obsolete, and would replace sslmode; write sslmode instead"},
     {"sslaccept sslfactory", "*", REFUSE,
      "write sslmode=verify-full&sslrootcert=FILE, or sslmode=require to skip the verification"},
     {"channelBinding", "*", RENAME, "channel_binding"},
@@ -216,6 +215,7 @@ static const struct rule mysql_rules[] = {
     {"ssl_verify_identity ssl_check_hostname", TRUE_VALUES, IMPLY, "ssl-mode=verify-identity"},
     {"ssl_verify_identity ssl_check_hostname", FALSE_VALUES, IMPLY, "ssl-mode=verify-ca"},
     {"ssl-mode sslMode ssl_mode", "disable disabled", IMPLY, "ssl-mode=disabled ssl=false"},
+    {"ssl-mode sslMode ssl_mode", "verify[_-]full", IMPLY, "ssl-mode=verify-identity"},
     {"ssl-mode sslMode ssl_mode", "*", RENAME_ENUM, "ssl-mode"},
     {"ssl_ca sslca serverSslCert", "*", RENAME, "ssl-ca"},
     {"ssl_cert", "*", RENAME, "ssl-cert"},

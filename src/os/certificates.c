@@ -11,6 +11,11 @@ const char *certificates_home(void) {
     return trusted_getenv("HOME");
 }
 
+const char *certificates_system_directory(void) {
+    const char *directory = trusted_getenv("SSL_CERT_DIR");
+    return directory && *directory ? directory : NULL;
+}
+
 const char *certificates_system_bundle(void) {
     static const char *const bundles[] = {
         "/etc/ssl/certs/ca-certificates.crt",                /* Debian, Alpine, Arch */

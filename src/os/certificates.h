@@ -9,6 +9,9 @@
  * SSL_CERT_DIR is set, or if the system has no bundle. */
 const char *certificates_system_bundle(void);
 
+/* Returns SSL_CERT_DIR, or NULL if it is unset or empty. */
+const char *certificates_system_directory(void);
+
 /* Returns $HOME, where a client library may look for the user's authorities, or NULL. */
 const char *certificates_home(void);
 #endif

@@ -52,6 +52,7 @@ static void test_different_namespaces_do_not_conflict(void **state) {
         {"postgresql://h/d", "postgresql://h/d?advisory-key=int8"},
         {"postgresql://h?dbname=a", "postgresql://h?dbname=b"},
         {"postgresql://h?password=x&dbname=a", "postgresql://h?password=x&dbname=b"},
+        {"mysql://h/d?password=x&unix_socket=/a", "mysql://h/d?password=x&unix_socket=/b"},
         {"postgresql://h/d?port=1", "postgresql://h/d?port=2"},
         {"postgresql://a@h", "postgresql://b@h"},
         {"postgresql://h/d", "postgresql://h/d?lease=on"},

@@ -66,7 +66,7 @@ refused() {
     works Symfony "postgresql://$db?serverVersion=16&charset=utf8"
     works GeoDjango "postgis://$db"
     works JDBC "jdbc:postgresql://$pg/postgres?user=postgres&password=S3CRET&currentSchema=app"
-    works R2DBC "r2dbc:postgresql://$db?sslMode=DISABLE&sslRootCert=/dev/null"
+    works R2DBC "r2dbc:postgresql://$db?sslMode=PREFER&sslRootCert=/dev/null"
 
     # The server has no TLS, so a demand for it must fail.
     for setting in ssl=true ssl=require sslMode=VERIFY_FULL sslmode=no-verify; do

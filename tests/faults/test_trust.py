@@ -19,7 +19,10 @@ REMOTE = "192.0.2.1"
 
 # Guarantees: all-30 all-31 pg-30 mysql-30
 @pytest.mark.slow
-def test_url_talks_only_to_the_hosts_that_it_trusts(backend):
+def test_url_talks_only_to_the_hosts_that_it_trusts(backend, monkeypatch):
+    for name in "SSL_CERT_FILE", "SSL_CERT_DIR":
+        monkeypatch.delenv(name, raising=False)
+
     def connect(url, variables):
         return pawl("who", "-u", url, "job", status=None, env=os.environ | variables)
 

@@ -102,6 +102,11 @@ POSTGRESQL_SOURCES = [
     ("sslmode=verify-full&requiressl=0", INVALID),
     ("schema=public;sslmode=verify-full", INVALID),
     ("sslpassword=x?sslmode=verify-full", INVALID),
+    ("ssl=true&requiressl=true", INVALID),
+    ("sslmode=disable&sslrootcert=private.crt", INVALID),
+    ("dbname=other", INVALID),
+    ("user=other", INVALID),
+    ("port=1", INVALID),
 ]
 
 KEYWORDS = [
@@ -110,6 +115,7 @@ KEYWORDS = [
     ("?ssl=true", INVALID),
     ("&sslmode=verify-full", INVALID),
     (" application_name= sslmode=verify-full", INVALID),
+    (" sslpassword= connect_timeout=5", INVALID),
     (" sslmode=verify-full sslmode=disable", INVALID),
     (" sslmode=verify-full requiressl=0", INVALID),
 ]
@@ -119,7 +125,11 @@ MYSQL = [
     ("ssl-mode=required", ANY),  # libmariadb starts to log in before pawl can notice a lack of TLS
     ("useSSL=true&verifyServerCertificate=false", ANY),
     ("ssl=true", SYSTEM),
+    ("SSL_CERT_DIR=authorities ssl=true", SYSTEM),
+    ("SSL_CERT_DIR= ssl=true", NOBODY),
+    ("SSL_CERT_FILE= ssl=true", NOBODY),
     ("ssl-mode=verify-ca", SYSTEM),
+    ("ssl-mode=verify-full&ssl_verify_identity=true", SYSTEM),
     ("ssl-ca=private.crt", PRIVATE),
     ("ssl-mode=verify-ca&ssl-ca=private.crt", PRIVATE),
     ("sslMode=VERIFY_CA&ssl-ca=private.crt", PRIVATE),
@@ -186,6 +196,10 @@ def create_files():
     wait_until(lambda: time.time() > expiry + 1)
     with open("signed-by-a-server.crt", "a") as chain:
         chain.write(Path("wrong-name.crt").read_text())
+
+    Path("authorities").mkdir()
+    Path("authorities/public.crt").write_text(Path("public.crt").read_text())
+    run("openssl", "rehash", "authorities")
 
     Path("services").write_text("[private]\nsslrootcert=private.crt\n")
     Path("home/.postgresql").mkdir(parents=True)
@@ -306,8 +320,8 @@ class MySQLImpostor(Impostor):
 def check_trust(backend, connect):
     """Assert that each URL of a backend talks to exactly the hosts that it trusts.
 
-    `connect(url, variables)` makes one attempt with these additional environment variables, and
-    returns the text of the error. It runs in the working directory, which must be empty.
+    `connect(url, variables)` makes one attempt with these environment variables, and no other that
+    starts with SSL_CERT. It returns the text of the error. The working directory must be empty.
     """
     create_files()
     kinds = {"mysql": MySQLImpostor, "postgresql": PostgreSQLImpostor}
@@ -321,6 +335,8 @@ def check_trust(backend, connect):
             if row[:1].isupper():
                 variable, _, end = row.partition(" ")
                 variables.update([variable.split("=")])
+            if "SSL_CERT_DIR" in variables:
+                del variables["SSL_CERT_FILE"]
 
             for name in ["self-signed"] if trusted is INVALID else HOSTS:
                 host = hosts[name]
@@ -349,6 +365,6 @@ def judge(backend, trusted, host, heard, error):
         if heard and (PASSWORD.encode() in heard) != (trusted != ANY):
             return "exactly the verified hosts must get the password in clear text"
         has_only_wrong_name = host == ("wrong-name" if trusted == PRIVATE else "public-wrong-name")
-        if not heard and ("proxy" in error) != has_only_wrong_name:
+        if trusted and not heard and ("proxy" in error) != has_only_wrong_name:
             return "the error must offer a proxy exactly if only the name is wrong"
     return None

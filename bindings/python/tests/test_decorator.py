@@ -96,15 +96,19 @@ def test_a_missing_keyword_fails_the_call(decorate):
 
 
 def keyword_session(amount, account, currency="EUR", *, session): ...
-def last_session(self, account, session): ...
+def task(self, account, amount): ...
 def first_session(session, account, amount): ...
+
+
+class Bank:
+    def last_session(self, account, session): ...
 
 
 @pytest.mark.parametrize(
     "model, args, kwargs",
     [
         (keyword_session, (100, "a"), {}),
-        (last_session, (object(), "a"), {}),
+        (Bank.last_session, (object(), "a"), {}),
         (first_session, (), {"account": "a", "amount": 100}),
         (plain, (100, "a"), {"retries": 3}),
     ],
@@ -117,6 +121,7 @@ def test_an_inner_decorator_may_supply_or_remove_arguments(decorate, model, args
     "get_name, model, args, kwargs",
     [
         (lambda account: account, first_session, ("a", "100"), {}),
+        (lambda account: account, task, ("a", "100"), {}),
         (lambda session="none": session, keyword_session, (100, "a"), {}),
         (lambda currency: currency, keyword_session, (100, "a"), {"unit": "USD"}),
     ],

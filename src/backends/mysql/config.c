@@ -19,8 +19,7 @@ static bool is_false(const char *value) {
  * authority. */
 static const char *parse_ssl_mode(const struct url *url, struct blocking_config *config) {
     static const char *const modes[] = {"disable disabled", "prefer preferred",
-                                        "require required trust",
-                                        "verify-ca verify-identity verify-full"};
+                                        "require required trust", "verify-ca verify-identity"};
     const char *mode = url_param(url, "ssl-mode");
     const char *ssl = url_param(url, "ssl");
     const char *verify = url_param(url, "ssl-verify-server-cert");

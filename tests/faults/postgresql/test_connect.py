@@ -81,7 +81,7 @@ def test_files_are_read_for_each_connection(db, directory, monkeypatch, query, p
 
     monkeypatch.setenv("PGSERVICEFILE", "file")
     set_password("first")
-    lock = Client(f"{db.url}?user=locked&{query}").acquire()
+    lock = Client(f"{db.url}?{query}".replace("postgres@", "locked@")).acquire()
 
     set_password("second")
     db(f"SELECT pg_terminate_backend({db.backend()})")

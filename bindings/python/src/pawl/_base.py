@@ -524,15 +524,22 @@ def _select_arguments(
         except TypeError:
             if not hasattr(function, "__wrapped__"):
                 raise
-            named = _bind_above_decorator(offered, wanted, args, kwargs)
+            named = _bind_above_decorator(offered, wanted, _is_method(function), args, kwargs)
         return get_name(**{name: named[name] for name in named if wants_all or name in wanted})
 
     return select
 
 
+def _is_method(function: object) -> bool:
+    """Return whether a class defines it. Otherwise a decorator may insert even `self`."""
+    scope = getattr(function, "__qualname__", "").rpartition(".")[0]
+    return bool(scope) and not scope.endswith("<locals>")
+
+
 def _bind_above_decorator(
     offered: inspect.Signature,
     wanted: Container[str],
+    is_method: bool,
     args: tuple[object, ...],
     kwargs: dict[str, object],
 ) -> dict[str, object]:
@@ -554,8 +561,8 @@ def _bind_above_decorator(
     if any(
         name not in named and parameters[name].default is Parameter.empty for name in positional
     ):
-        uncertain = itertools.dropwhile(lambda n: n in wanted or n in ("self", "cls"), parameters)
-        for name in uncertain:
+        receivers = ("self", "cls") if is_method else ()
+        for name in itertools.dropwhile(lambda n: n in wanted or n in receivers, parameters):
             named.pop(name, None)
 
     named = kwargs | named
