@@ -10,7 +10,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-enum { MAX_SKEW_MS = 1000, TEST_LOCK_TTL_MS = 5000, CHECK_TIMEOUT_MS = 10000 };
+enum { MAX_SKEW_MS = 1000, TEST_LOCK_TTL_MS = 5000, CHECK_TIMEOUT_MS = 10000, CHECK_CONNECTS = 8 };
 
 struct report {
     pawl_finding_fn *fn;
@@ -171,9 +171,13 @@ static int check_backend(pawl_client *client, int64_t wait_ms, struct report *re
 PAWL_EXPORT int pawl_doctor(pawl_client *client, int64_t wait_ms, pawl_finding_fn *fn, void *data,
                             pawl_error *error) {
     struct report report = {.fn = fn, .data = data};
+    int64_t start_ns = clock_now_ns();
     int code = pawl_connect(client, wait_ms, error);
     if (code) return code;
-    if (wait_ms <= 0) wait_ms = CHECK_TIMEOUT_MS;
+
+    /* The checks open further connections, each of which can be as slow as the first. */
+    if (wait_ms <= 0)
+        wait_ms = CHECK_TIMEOUT_MS + CHECK_CONNECTS * (clock_now_ns() - start_ns) / NS_PER_MS;
 
     /* If the test lock fails, the backend's checks may explain why. */
     if (check_test_lock(client, wait_ms, &report)) check_token_counter(client, wait_ms, &report);

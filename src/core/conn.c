@@ -247,6 +247,7 @@ void conn_exchange(struct conn *conn, int64_t now_ns) {
     if (status != CONN_BROKEN && conn->handle) refresh_wait_set(conn);
     end_io(conn);
     conn->has_backlog = conn->wait_set.backlog;
+    if (conn->wait_set.connecting) conn->connecting_ns = now_ns;
 
     /* The stall timeout counts from the write, and not from when the call was queued. This process
      * may have been paused in between, which says nothing about the server. */

@@ -56,12 +56,13 @@ struct conn {
     int n_calls;
     int n_abandoned;
     int n_acquires;
-    int64_t progress_ns; /* when the oldest call became the oldest, or the last call completed */
-    int64_t input_ns;    /* when the server last sent part of the reply to a call */
-    bool used;           /* has completed a call or been idle */
-    bool was_dormant;    /* was idle for so long that a NAT may have forgotten it */
-    bool overdue;        /* has delayed a renewal, and gets no requests until it replies */
-    bool must_check;     /* read before the next write, because the server may have hung up */
+    int64_t progress_ns;   /* when the oldest call became the oldest, or the last call completed */
+    int64_t input_ns;      /* when the server last sent part of the reply to a call */
+    int64_t connecting_ns; /* when wait_set.connecting was last set */
+    bool used;             /* has completed a call or been idle */
+    bool was_dormant;      /* was idle for so long that a NAT may have forgotten it */
+    bool overdue;          /* has delayed a renewal or connects slowly; gets no requests for now */
+    bool must_check;       /* read before the next write, because the server may have hung up */
     bool must_close;
     bool had_indeterminate; /* a request may still be in the send buffer */
     bool in_io;             /* the driver is inside the backend */

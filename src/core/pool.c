@@ -155,6 +155,13 @@ int64_t pool_connect_timeout_ns(const struct pool *pool) {
     return max_i64(rtt_connect_timeout_ns(&pool->rtt), slow_ms * NS_PER_MS);
 }
 
+/* Returns when a second connect should start beside this one, or INT64_MAX. */
+static int64_t connect_overdue_ns(const struct pool *pool, const struct conn *conn) {
+    int64_t at_ns = conn->progress_ns + rtt_connect_timeout_ns(&pool->rtt);
+    bool is_long = clock_after_ms(at_ns, MIN_REQUEST_TIMEOUT_MS) < conn->connector.deadline.at_ns;
+    return is_long && !conn->overdue ? at_ns : INT64_MAX;
+}
+
 static int64_t lookup_busy_ns(const struct pool *pool, int64_t now_ns) {
     return resolver_busy_ns(pool->service->url->resolver, now_ns);
 }
@@ -164,8 +171,10 @@ int64_t pool_extend_ns(const struct pool *pool, int64_t since_ns, int connect_ms
 
     int64_t limit_ns = clock_after_ms(since_ns, connect_ms);
     int64_t busy_ns = lookup_busy_ns(pool, now_ns);
-    list_for_each (conn, &pool->routes.conns, link)
+    list_for_each (conn, &pool->routes.conns, link) {
         if (conn->state == CONN_STATE_CONNECTING && allows_slow_connect(pool)) busy_ns = now_ns;
+        busy_ns = max_i64(busy_ns, conn->connecting_ns);
+    }
     if (busy_ns == now_ns) return min_i64(clock_after_ms(now_ns, REQUEST_TIMEOUT_MS), limit_ns);
 
     /* The request still needs time for its reply. */
@@ -240,6 +249,7 @@ static void open_conn(struct pool *pool, struct request *request, int64_t now_ns
         deadline_ns = now_ns + min_i64(timeout_ns, request->connect_ms * NS_PER_MS);
     conn->short_connect = deadline_ns < now_ns + timeout_ns;
     conn_start_connect(conn, deadline_ns);
+    scheduler_set_alarm(pool->scheduler, connect_overdue_ns(pool, conn));
 }
 
 static void dispatch_queue(struct pool *pool, struct request_queue *queue) {
@@ -353,7 +363,7 @@ static struct stall_plan plan_stall(const struct pool *pool, const struct conn *
     const struct request *oldest = list_first(&conn->calls)->origin;
     bool is_renewal = oldest->class == CLASS_RENEW && !oldest->conn;
     int64_t ttl_ms = pool->service->ttl_ms;
-    int64_t silent_ns = max_i64(conn->progress_ns, conn->input_ns);
+    int64_t silent_ns = max_i64(max_i64(conn->progress_ns, conn->input_ns), conn->connecting_ns);
     int64_t stalled_ns = silent_ns + rtt_stall_timeout_ns(&pool->rtt, ttl_ms);
     if (conn->was_dormant) stalled_ns = silent_ns + rtt_timeout_ns(&pool->rtt, OVERTAKE_MS);
 
@@ -606,6 +616,11 @@ static void finish_connect(struct pool *pool, struct conn *conn) {
         return;
     }
 
+    list_for_each (other, &pool->routes.conns, link)
+        if (other->state == CONN_STATE_CONNECTING && other->overdue && other != pool->probe.conn &&
+            other->progress_ns < conn->progress_ns)
+            pool_discard(pool, other);
+
     rtt_record_connect(&pool->rtt, now - conn->progress_ns);
     if (allows_slow_connect(pool)) pool->connected_ns = now;
     /* a probe counts only once it has a reply */
@@ -623,7 +638,7 @@ static void finish_connect(struct pool *pool, struct conn *conn) {
 
 static int64_t worker_due_ns(const struct pool *pool, const struct conn *conn) {
     if (conn->state == CONN_STATE_CONNECTING)
-        return conn->connector.finished || pool->closed ? 0 : INT64_MAX;
+        return conn->connector.finished || pool->closed ? 0 : connect_overdue_ns(pool, conn);
     if (conn->driver == DRIVER_WORKER) return pool_drive_at_ns(pool, conn);
     return conn->driver == DRIVER_NONE && !conn->reserved ? idle_due_ns(pool, conn) : INT64_MAX;
 }
@@ -654,11 +669,14 @@ void pool_run(struct pool *pool) {
     pool->worker_pass++;
     for (struct conn *conn; (conn = next_due(pool, now));) {
         conn->worker_pass = pool->worker_pass;
-        if (conn->state == CONN_STATE_CONNECTING) {
-            finish_connect(pool, conn);
-        } else {
+        if (conn->state != CONN_STATE_CONNECTING) {
             set_driver(conn, DRIVER_WORKER, NULL);
             pool_drive(pool, conn, clock_now_ns());
+        } else if (conn->connector.finished || pool->closed) {
+            finish_connect(pool, conn);
+        } else {
+            conn->overdue = true;
+            wake_dispatcher(pool);
         }
     }
 }

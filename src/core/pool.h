@@ -30,12 +30,12 @@
  * connection stays open until the lease's deadline. A session that holds locks stays open until
  * session_deadline_ns. A connection whose callers have all given up closes after 250 ms.
  *
- * A connect normally has 5 s, so that a dead one is soon repeated. But a database that has scaled
- * to zero can need longer. A connect therefore has the URL's connect timeout, or 20 s until the
- * client has connected once. A caller's own timeout limits that. A caller without one has only the
- * default deadline of 5 s. Its request has `connect_ms`, and its owner postpones that deadline
- * during a slow connect or a slow lookup (pool_extend_ns). The deadlines of leases and sessions
- * never move. */
+ * A connect normally has 5 s. But a database that has scaled to zero can need longer. A connect
+ * therefore has the URL's connect timeout, or 20 s until the client has connected once. It may
+ * also be dead, so after 5 s another one starts beside it, and ends it by succeeding
+ * first. A caller's own timeout limits all this. A caller without one has only the default deadline
+ * of 5 s. Its request has `connect_ms`, and its owner postpones that deadline during a slow connect
+ * or a slow lookup (pool_extend_ns). The deadlines of leases and sessions never move. */
 #ifndef PAWL_CORE_POOL_H
 #define PAWL_CORE_POOL_H
 #include "core/route.h"

@@ -10,6 +10,9 @@ int socket_open(int family);
 /* Sets when TCP keepalives start, their interval, and how many may fail. */
 void socket_tune_keepalive(int fd, int idle_s, int interval_s, int probes);
 
+/* Sets how long TCP data may stay unacknowledged, if the system has such a limit. */
+void socket_set_user_timeout(int fd, int64_t timeout_ms);
+
 /* If a TCP keepalive is unanswered, returns the time since the peer last sent anything. Returns 0
  * otherwise, and if the system does not tell. */
 int64_t socket_keepalive_silence_ms(int fd);

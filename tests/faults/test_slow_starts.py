@@ -10,8 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from harness.command import pawl
-from harness.process import BUILD, PAWL, background, defer
+from harness.process import BUILD, PAWL, background, defer, reserve_port, run
 from harness.proxy import Proxy
+from harness.servers import Redis
 from harness.timing import PATIENCE, let_pass, wait_until
 
 # The certificate of the Kubernetes API server does not include the name slow.test.
@@ -45,10 +46,10 @@ def subcommands(url, backend):
 
 
 def start_all(pool, commands, **options):
-    def run(command):
+    def start(command):
         return pawl(*command, status=1 if command[0] == "who" else 0, **options)
 
-    return pool.map(run, commands)
+    return pool.map(start, commands)
 
 
 # Guarantees: all-16
@@ -63,6 +64,33 @@ def test_commands_wait_for_a_service_that_wakes_up(service, backend):
         let_pass(6)
         proxy.frozen = False
         list(results)
+
+
+@pytest.mark.slow
+def test_connect_timeout_covers_the_node_that_a_cluster_names():
+    port = reserve_port()
+    options = (
+        "--cluster-enabled",
+        "yes",
+        "--cluster-port",
+        port,
+        "--cluster-announce-ip",
+        "127.0.0.1",
+    )
+    node = Redis(*options)
+    proxy = Proxy(node)
+    node("CONFIG", "SET", "cluster-announce-port", proxy.ports[0])
+    node("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    wait_until(lambda: "cluster_state:ok" in run("redis-cli", "-p", node.port, "CLUSTER", "INFO"))
+
+    proxy.frozen = True
+    job = background(
+        PAWL, "run", "-n", "-t", "5m", "-u", node.url + "?connect_timeout=120", "n", "true"
+    )
+    wait_until(lambda: proxy.connections > 0)
+    let_pass(6)
+    proxy.frozen = False
+    assert job.wait(PATIENCE) == 0
 
 
 @pytest.mark.parametrize(

@@ -34,6 +34,7 @@ static enum op_result redis_open(const struct url *url, struct backend_caps *cap
         return OP_FAILED;
     }
 
+    backend->connect_timeout_ms = url->connect_timeout_ms;
     atomic_init(&backend->topology.changed_fd, -1);
     enum op_result result = parse_token_rule(url, &backend->token_rule, error);
     if (result == OP_OK) result = resp_config_parse(url, &backend->config, error);

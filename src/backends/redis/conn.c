@@ -86,6 +86,7 @@ void redis_wait_set(struct backend_conn *conn, struct wait_set *set) {
 
     if (conn->cluster) {
         if (!list_is_empty(&conn->requests)) set->wake_at_ns = conn->timer_ns;
+        set->connecting = redis_awaits_connect(conn);
         redis_cluster_wait_set(conn->cluster, set);
         return;
     }

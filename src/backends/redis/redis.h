@@ -34,6 +34,7 @@ struct backend {
     struct resp_config cluster_config; /* A shallow copy with the prefix for a cluster. */
     enum token_rule token_rule;
     bool for_correctness;
+    int64_t connect_timeout_ms; /* from the URL, or 0 */
     char client_id[RESP_CLIENT_ID_LEN + 1];
     struct redis_topology topology;
     atomic_bool proxied; /* see "Proxies" in connect.c */

@@ -335,12 +335,28 @@ static void give_up(struct redis_request *request) {
     request->command = (struct redis_command){.deadline = request->command.deadline};
 }
 
+static bool may_still_connect(const struct redis_request *request, int64_t now_ns) {
+    const struct redis_node *node = request->node;
+    return request->handler && !request->retry_at_ns && node->link.state != LINK_READY &&
+           now_ns < clock_after_ms(node->progress_ns, request->conn->backend->connect_timeout_ms);
+}
+
+bool redis_awaits_connect(const struct backend_conn *conn) {
+    if (!conn->backend->connect_timeout_ms) return false;
+
+    int64_t now = clock_now_ns();
+    list_for_each (request, &conn->requests, link)
+        if (may_still_connect(request, now)) return true;
+    return false;
+}
+
 /* A silent node that has lost its slots was replaced, so its link is useless. Any other link may
  * still reply until the request's deadline. It must be closed here after that, because the core
  * cannot see a stall behind a request that was given up. */
 static bool is_link_dead(const struct redis_request *request, int64_t now_ns) {
     const struct redis_node *node = request->node;
     if (!node->owns_slots && !request->command.node) return true;
+    if (may_still_connect(request, now_ns)) return false;
     return now_ns >= request->command.deadline.at_ns && now_ns - node->progress_ns >= DEAD_LINK_NS;
 }
 

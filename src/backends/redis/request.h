@@ -80,6 +80,9 @@ struct redis_node *redis_route(const struct backend_conn *conn, const char *key,
 /* Retries requests and deals with silent cluster nodes. Call it at conn->timer_ns. */
 void redis_run_timers(struct backend_conn *conn);
 
+/* Returns the value of wait_set.connecting for a cluster. */
+bool redis_awaits_connect(const struct backend_conn *conn);
+
 /* Fails the requests that remain after the links have closed. */
 void redis_fail_postponed(struct backend_conn *conn);
 

@@ -221,7 +221,7 @@ MUTANTS = {
         invariant="LOCK_SURVIVES",
         bug="an overdue renewal is repeated on the same connection",
         source="core/pool.c",
-        original="conn->overdue = `true`",
+        original="since_ns) conn->overdue = `true`",
         replacement="false",
     ),
     "draining_connection_used": Mutant(

@@ -422,6 +422,15 @@ static void slow_start_with_followers(void) {
            "8.0: acquire a, a granted, acquire a, a failed (EBUSY)");
 }
 
+static void dead_first_connection(void) {
+    connect_ms = 99000;
+    start("a", OPTIONS(.wait_ms = 15000));
+    pass_ms(1000);
+    connect_ms = 2;
+    pass_ms(5000);
+    expect("5.0: acquire a, a granted");
+}
+
 static void refused_first_connection(void) {
     recorded->service.caps.connect_timeout_ms = 30000;
     fault_set_rate(network, FAULT_CONNECT, FAULT_REFUSED, 1000);
@@ -1809,6 +1818,7 @@ static const struct story stories[] = {
     {"renewals are retried until the deadline, and no longer", OWN_LEASES, renewal_deadline},
     {"a caller or the URL limits a slow connection", OWN_LEASES, slow_connections},
     {"a try behind another also waits for it", OWN_LEASES, slow_start_with_followers},
+    {"a second connection overtakes a dead one", OWN_LEASES, dead_first_connection},
     {"a refused connection fails at once", OWN_LEASES, refused_first_connection},
     {"a connect timeout does not postpone a loss", OWN_LEASES, slow_connection_of_holder},
     {"a renewal without a reply is repeated on another connection", OWN_LEASES, renewal_hedge},
