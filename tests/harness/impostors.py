@@ -358,7 +358,8 @@ def judge(backend, trusted, host, heard, error):
     if bool(heard) != (host in (trusted or ())):
         return "it logged in" if heard else "it did not log in"
     if trusted is INVALID:
-        is_refused = any(text in error for text in ["invalid URL", "url ", "needs sslmode"])
+        refusals = "invalid URL", "url ", "needs sslmode", "weak sslmode"  # the last is libpq 16's
+        is_refused = any(text in error for text in refusals)
         return None if is_refused else "the URL was accepted"
 
     if backend == "mysql":

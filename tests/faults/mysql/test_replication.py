@@ -75,7 +75,9 @@ def test_read_only_replica_applies_every_statement(binlog_format):
     options = "--log-bin=log", "--sync-binlog=0", f"--binlog-format={binlog_format}"
     primary = MySQL(*options, "--server-id=1").init()
     replica = MySQL(*options, "--server-id=2").init()
-    replica("DELETE FROM pawl_schema")  # The primary's log inserts this row.
+
+    # The primary's log inserts this row. A logged deletion would use up the primary's next GTID.
+    replica("SET sql_log_bin = 0; DELETE FROM pawl_schema")
     source = (
         f"SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = {primary.port}, "
         "SOURCE_USER = 'pawl', SOURCE_PASSWORD = 'secret'"

@@ -8,7 +8,10 @@ IF installed_revision < 2 THEN
         HINT = 'Stop all clients, and rename the schema. Then run pawl init URL, protect your '
           'tables again, and pass the old last token to pawl token advance URL --to N.';
   END IF;
+  -- PostgreSQL 18 names a NOT NULL constraint after its column, and a rename would keep that name.
+  ALTER TABLE pawl.meta ALTER layout DROP NOT NULL;
   ALTER TABLE pawl.meta RENAME layout TO revision;
+  ALTER TABLE pawl.meta ALTER revision SET NOT NULL;
   ALTER TABLE pawl.meta ADD oldest_client integer NOT NULL DEFAULT 1;
   ALTER TABLE pawl.meta ALTER oldest_client DROP DEFAULT;
   UPDATE pawl.meta SET revision = 1 WHERE one;
