@@ -177,8 +177,8 @@ latest_etcd() {
 
 latest_kubernetes() {
     use_kubernetes 1.34
-    test_contract faults/test_{fences,logins,lost_replies,many_locks,outages,races,sets,tokens,trust,waiters}.py \
-        faults/kubernetes command/kubernetes.bats -n 3
+    test_contract faults/test_{fences,formats,logins,lost_replies,many_locks,outages,races,sets,tokens}.py \
+        faults/test_{trust,waiters}.py faults/kubernetes command/kubernetes.bats -n 3
 }
 
 test_service() {

@@ -223,13 +223,16 @@ func (g Grant) sqlValues() *strings.Replacer {
 const luaRefusals = "local key = table.remove(KEYS) " +
 	"local token, backend = string.match(table.remove(ARGV), '^(%d+) (.*)$') " +
 	"local current, origin = unpack(redis.call('HMGET', key, 'token', 'backend')) " +
+	"current = current or redis.call('EXISTS', key) == 0 and '0' or '' " +
+	"if not string.find(current, '^%d+$') then return redis.error_reply(" +
+	"'ERR pawl: ' .. 'damaged fence ' .. key .. ': set its field token to the latest one') end " +
 	"local is_local = {file = true, mem = true} " +
 	"local function refuse(kind, reason) return redis.error_reply(" +
 	"'ERR pawl: ' .. kind .. ' token ' .. token .. ': ' .. reason) end " +
 	"if is_local[backend] and origin and not is_local[origin] then " +
 	"return refuse('local', 'a ' .. origin .. ' lock has raised the fence; use the URL of that " +
 	"service or, in a development database, delete the key ' .. key) end " +
-	"if tonumber(token) < tonumber(current or 0) then " +
+	"if tonumber(token) < tonumber(current) then " +
 	"local raiser = origin and backend ~= '' and backend ~= origin " +
 	"and 'another lock service (' .. origin .. ')' or 'a later holder' " +
 	"return refuse('stale', raiser .. ' has raised the fence to ' .. current .. '; " +
@@ -309,6 +312,7 @@ var refusals = []struct {
 	{"pawl: fence denied ", ErrDenied, ""},
 	{"pawl: open transaction", ErrInvalid, openTransaction},
 	{"pawl: schema revision ", ErrUnsafe, ""},
+	{"pawl: damaged fence ", ErrUnsafe, ""},
 	{"pawl_outdated_client", ErrUnsafe, "the schema no longer serves this version of pawl; upgrade pawl"},
 	{"pawl_outdated_schema", ErrUnsafe, outdated},
 	{"pawl_stale_token", ErrStaleToken,

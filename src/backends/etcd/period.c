@@ -32,12 +32,14 @@ static enum op_result read_record(struct backend_conn *conn, const char *key,
 
     const Pb__KeyValue *kv = range_first(txn_range_at(response, 0));
     char value[VALUE_SIZE] = "0 ", *text;
-    if (kv && kv->value.len)
-        snprintf(value, sizeof value, "%.*s", (int)kv->value.len, (const char *)kv->value.data);
+    if (kv)
+        snprintf(value, sizeof value, "%.*s", (int)kv->value.len,
+                 kv->value.len ? (const char *)kv->value.data : "");
 
     *ret = (struct record){strtoll(value, &text, 10), kv ? kv->mod_revision : 0,
                            kv ? kv->lease : NO_LEASE};
-    snprintf(update->stored, sizeof update->stored, "%s", *text == ' ' ? text + 1 : "damaged");
+    bool is_intact = text > value && *text == ' ';
+    snprintf(update->stored, sizeof update->stored, "%s", is_intact ? text + 1 : "damaged");
     return OP_OK;
 }
 

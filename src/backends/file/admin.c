@@ -70,13 +70,26 @@ static bool report_slots(const char *name, struct slot_list *slots, lock_record_
     return true;
 }
 
-/* Adds the live holders and waiters that are recorded in a lock file. */
-static void add_recorded(int fd, int64_t size, struct slot_list *slots) {
-    struct slot slot;
-    for (int i = 0; i < lockfile_slots(size); i++)
+static bool has_holder(const struct slot_list *slots) {
+    for (size_t i = 0; i < slots->count; i++)
+        if (!slot_is_waiter(slots->items + i)) return true;
+    return false;
+}
+
+/* Adds the live holders and waiters of a lock file. */
+static void add_live(int fd, struct slot_list *slots) {
+    struct slot slot, holder;
+    bool was_held = lockfile_any_holder(fd, &holder);
+
+    int n_slots = lockfile_has_header(fd) ? lockfile_slots(lseek(fd, 0, SEEK_END)) : 0;
+    for (int i = 0; i < n_slots; i++)
         if (lockfile_read(fd, i, &slot) && lockfile_slot_is_live(fd, &slot))
             append_slot(slots, &slot);
     remove_holder_from_waiters(slots);
+
+    /* If one process has held the lock all this time, its record cannot be read. */
+    if (was_held && !has_holder(slots) && lockfile_slot_is_live(fd, &holder))
+        append_slot(slots, &(struct slot){.kind = SLOT_EXCLUSIVE_HOLDER});
 }
 
 /* Reports the records of one lock file. If `name` is NULL, it is derived from the file. Returns 1
@@ -93,14 +106,10 @@ static int list_file(struct file_directory *dir, const char *file, const char *n
 
     char decoded[NAME_MAX_LOCK + 1];
     if (!name && name_decode(file, decoded)) name = decoded;
+    if (!name && name_is_short(file) && lockfile_name(fd, decoded)) name = decoded;
 
     struct slot_list slots = {NULL, 0};
-    if (lockfile_has_header(fd)) {
-        if (!name && name_is_short(file) && lockfile_name(fd, decoded)) name = decoded;
-        add_recorded(fd, status.st_size, &slots);
-    } else if (lockfile_has_live_holder(fd)) { /* another program has overwritten the records */
-        append_slot(&slots, &(struct slot){.kind = SLOT_EXCLUSIVE_HOLDER});
-    }
+    add_live(fd, &slots);
     close(fd);
 
     bool keep_going = !name || report_slots(name, &slots, callback, data);

@@ -538,6 +538,14 @@ bool lockfile_has_live_holder(int fd) {
     return is_range_locked(fd, HOLDERS_START, 0);
 }
 
+bool lockfile_any_holder(int fd, struct slot *ret) {
+    int64_t byte = find_locked_byte(fd, HOLDERS_START, 0);
+    if (byte < HOLDERS_START) return false;
+
+    *ret = (struct slot){.kind = SLOT_EXCLUSIVE_HOLDER, .token = (uint64_t)(byte - HOLDERS_START)};
+    return true;
+}
+
 bool lockfile_holder(int fd, struct slot *ret) {
     enum { SLOTS_PER_READ = 16 };
     char text[SLOTS_PER_READ * SLOT_SIZE];

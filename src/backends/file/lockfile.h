@@ -159,6 +159,9 @@ bool lockfile_slot_is_live(int fd, const struct slot *slot);
  * during a handover, until the new holder has written its record. */
 bool lockfile_has_live_holder(int fd);
 
+/* The same, but also makes a record for lockfile_slot_is_live, without reading the file. */
+bool lockfile_any_holder(int fd, struct slot *ret);
+
 /* Finds the record of a current holder. Returns false, and may overwrite *ret, if there is none. */
 bool lockfile_holder(int fd, struct slot *ret);
 

@@ -154,7 +154,8 @@ void kube_lease_decode(const json_t *object, struct kube_lease *ret) {
         .duration_s = (int32_t)json_integer_value(json_object_get(spec, "leaseDurationSeconds")),
     };
     if (!*ret->name) ret->name = kube_text(metadata, "name");
-    token_parse(kube_text(annotations, "pawl/token"), &ret->last_token);
+    ret->has_bad_token = json_object_get(annotations, "pawl/token") &&
+                         !token_parse(kube_text(annotations, "pawl/token"), &ret->last_token);
 
     if (*owner && separator && strcmp(separator + 1, owner) == 0) {
         snprintf(ret->owner, sizeof ret->owner, "%s", owner);

@@ -26,6 +26,7 @@ struct kube_lease {
     const char *waiter; /* "" if there is no claim; points into the object */
     bool is_foreign;
     bool is_recorded;    /* the server has recorded when the spec was last written */
+    bool has_bad_token;  /* the annotation exists, but is not a token */
     uint64_t last_token; /* 0 if unknown */
     int64_t created_s;
     int64_t acquired_s; /* by the holder's clock if that is foreign */

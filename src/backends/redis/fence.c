@@ -1,6 +1,7 @@
 /* Fences (fence/redis.h) and the record of once per period. Both are only as durable as the server,
  * so a failover can lose their latest changes. */
 #include "backends/redis/conn.h"
+#include "base/token.h"
 #include "fence/redis.h"
 #include "os/clock.h"
 #include <inttypes.h>
@@ -127,10 +128,15 @@ static int read_fences(struct fence_store *store, struct pipelined requests[], s
         char lock[FENCE_NAME_MAX + 1];
         if (!code) code = check_result(store, &requests[i], REDIS_REPLY_ARRAY);
         if (!code && !resp_is_array_of(reply, "SSS")) code = protocol_error(store);
-        if (code || !reply->element[0]->str || !lock_of_key(requests[i].key, lock)) continue;
+        if (code || !lock_of_key(requests[i].key, lock)) continue;
 
-        if (!fence_page_add(page, lock, atoll(reply->element[0]->str),
-                            seconds_as_ms(reply->element[1]), NULL, reply->element[2]->str))
+        const char *text = reply->element[0]->str, *backend = reply->element[2]->str;
+        if (!text && !reply->element[1]->str && !backend) continue;
+
+        uint64_t token = 0; /* stands for a damaged fence */
+        if (text) token_parse(text, &token);
+        if (!fence_page_add(page, lock, (int64_t)token, seconds_as_ms(reply->element[1]), NULL,
+                            backend))
             code = out_of_memory(store);
     }
     return code;

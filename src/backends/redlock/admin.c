@@ -59,10 +59,12 @@ static bool is_pawl_lock(const redisReply *value) {
     return resp_value_is_lock(value->str, value->len);
 }
 
+/* Values that pawl cannot read count as one owner, because they may differ in anything else. */
 static bool is_same_owner(const redisReply *left, const redisReply *right) {
     if (!left || !right || left->type != REDIS_REPLY_STRING || right->type != REDIS_REPLY_STRING)
         return false;
-    if (!is_pawl_lock(left) || !is_pawl_lock(right)) return strcmp(left->str, right->str) == 0;
+    if (!is_pawl_lock(left)) return !is_pawl_lock(right);
+    if (!is_pawl_lock(right)) return false;
     return memcmp(left->str + RESP_VALUE_OWNER_OFFSET, right->str + RESP_VALUE_OWNER_OFFSET,
                   RESP_OWNER_LEN) == 0;
 }

@@ -83,16 +83,27 @@ class Kubernetes(Server):
         url = (url or self.url).replace(f"password-file={self.directory}/token&", "")
         return super().login_url(password, url).replace("//app@", "//").replace("//app:", "//:")
 
-    def request(self, path, body=None, token="secret"):
-        """Send a GET, or POST the body as JSON. Return whether the request succeeded."""
+    def _send(self, method, path, body, token="secret"):
+        """Return the reply's body, or None if the request failed."""
         context = ssl.create_default_context(cafile=self._certificate)
         connection = http.client.HTTPSConnection(
             "127.0.0.1", self.port, timeout=30, context=context
         )
-        headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+        kind = "merge-patch+json" if method == "PATCH" else "json"
+        headers = {"Authorization": f"Bearer {token}", "Content-Type": f"application/{kind}"}
         with contextlib.closing(connection):
-            connection.request("POST" if body else "GET", path, body and json.dumps(body), headers)
-            return connection.getresponse().status < 300
+            connection.request(method, path, body and json.dumps(body), headers)
+            response = connection.getresponse()
+            return response.read() if response.status < 300 else None
+
+    def request(self, path, body=None, token="secret"):
+        """Send a GET, or POST the body as JSON. Return whether the request succeeded."""
+        return self._send("POST" if body else "GET", path, body, token) is not None
+
+    def lease(self, name, patch=None):
+        """Return a Lease, after merging `patch` into it."""
+        path = f"/apis/coordination.k8s.io/v1/namespaces/{self.namespace}/leases/{name}"
+        return json.loads(self._send("PATCH" if patch else "GET", path, patch))
 
     def is_ready(self):
         """The API server creates the namespace shortly after it has reported that it is ready."""

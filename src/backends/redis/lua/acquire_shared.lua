@@ -72,7 +72,9 @@ if not value then
 end
 
 local now = group_time(value)
-if is_reader(value) and not value:find(GROUP_PATTERN) then now = form_group(value, HANDOVER_MS) end
+if is_reader(value) and value:find(GRANT_PATTERN) and not value:find(GROUP_PATTERN) then
+  now = form_group(value, HANDOVER_MS)
+end
 
 if now then
   local writer_waits = admit_waiting_readers(now)

@@ -35,10 +35,13 @@ local function read_counter()
   local key = counter_suffix == CLUSTER_COUNTER and counter_key or identity_key .. ':' .. run_id
   if key ~= counter_key and key ~= KEYS[#KEYS] then error(UNDECLARED_COUNTER .. ' ' .. run_id) end
 
+  last = redis.call('GET', key) or '0'
+  if not last:find('^%d+$') then error('PAWLNUMBERS') end
+
   return {
     rule = RULE_COUNT,
     since = tonumber(since),
-    last = tonumber(redis.call('GET', key) or 0),
+    last = tonumber(last),
     key = key,
     run_id = run_id,
     replid2 = replid2,

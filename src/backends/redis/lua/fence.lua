@@ -20,9 +20,12 @@ if operation == 'reset' then
   -- field; the others are overwritten below.
   redis.call('HDEL', fence_key, 'backend')
 else
+  stored_token = stored_token or redis.call('EXISTS', fence_key) == 0 and '0' or ''
+  if not stored_token:find('^%d+$') then error('PAWLFENCE') end
+
   local is_local = {file = true, mem = true}
   if is_local[backend] and origin and not is_local[origin] then return 'local' end
-  if tonumber(token) < tonumber(stored_token or 0) then return 'stale' end
+  if tonumber(token) < tonumber(stored_token) then return 'stale' end
   if operation == 'strictly seal' and token == stored_token then return 'stale' end
   if backend ~= '' then redis.call('HSET', fence_key, 'backend', backend) end
 end
