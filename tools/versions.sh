@@ -9,7 +9,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 edge=$1 build_dir=$2
 shift 2
 if [ $# = 0 ]; then
-    set -- redis postgresql mysql etcd kubernetes
+    set -- kubernetes mysql postgresql redis etcd # the slowest first
     [ "$edge" = oldest ] || set -- "$@" valkey libmariadb
 fi
 
@@ -177,8 +177,10 @@ latest_etcd() {
 
 latest_kubernetes() {
     use_kubernetes 1.34
-    test_contract faults/test_{fences,formats,logins,lost_replies,many_locks,outages,races,sets,tokens}.py \
-        faults/test_{trust,waiters}.py faults/kubernetes command/kubernetes.bats -n 3
+    test_contract faults/test_{copies,fences,formats,logins,lost_replies,many_locks,outages}.py \
+        faults/test_{races,sets,tokens,trust,waiters}.py \
+        faults/test_slow_starts.py::test_commands_wait_for_a_service_that_wakes_up \
+        faults/kubernetes command/kubernetes.bats -n 3
 }
 
 test_service() {
@@ -198,8 +200,10 @@ if ! command -v micromamba >/dev/null; then
     exit 1
 fi
 
+# With all services at once, two cores are so overloaded that requests time out.
 summaries=()
 for service; do
+    while [ "$(jobs -pr | wc -l)" -ge $((2 * $(nproc))) ]; do wait -n || true; done
     summaries+=("build-$edge/$service/summary")
     test_service "$service" 2>&1 | sed -u "s/^/[$service] /" &
 done
