@@ -141,6 +141,7 @@ const struct admin_ops *queries_admin_ops(const pawl_client *client) {
 
 struct admin_call queries_admin_call(pawl_client *client, int64_t wait_ms) {
     return (struct admin_call){.client = client,
+                               .started_ns = clock_now_ns(),
                                .deadline = client_deadline(wait_ms),
                                .connect_ms = connect_ms_of(client, wait_ms)};
 }
@@ -150,7 +151,10 @@ int queries_check_out(struct admin_call *call, pawl_error *error) {
                          &call->query, error);
     if (code) return code;
 
-    call->deadline.at_ns = call->query->request.deadline_ns;
+    /* The operation can connect to further nodes, such as those of a cluster. */
+    int64_t connect_ms = call->connect_ms ? call->client->service.caps.connect_timeout_ms : 0;
+    call->deadline.at_ns =
+        max_i64(call->query->request.deadline_ns, clock_after_ms(call->started_ns, connect_ms));
     call->conn = call->query->pin.conn->handle;
     call->error = (pawl_error)PAWL_ERROR_INIT;
     return PAWL_OK;

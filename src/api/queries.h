@@ -6,6 +6,7 @@
 /* The functions lock the mutex themselves. */
 struct admin_call {
     pawl_client *client;
+    int64_t started_ns;
     struct deadline deadline;
     int connect_ms; /* see struct request; a slow connect postpones the deadline */
     struct backend_conn *conn;

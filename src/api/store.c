@@ -120,7 +120,10 @@ static int begin(pawl_store *store) {
         store->backend, context->deadline, &context->conn, &context->error);
     if (result != OP_OK) return context->error.code;
 
-    if (store->connect_ms) context->deadline = client_deadline(request_timeout_ms(store));
+    /* The request can connect to further nodes, such as those of a cluster. */
+    if (store->connect_ms)
+        context->deadline =
+            client_deadline(max_i64(STORE_TIMEOUT_MS, store->url->connect_timeout_ms));
     context->error = (pawl_error)PAWL_ERROR_INIT;
     return PAWL_OK;
 }

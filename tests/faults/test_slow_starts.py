@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from harness.command import pawl
+from harness.libpawl import Client
 from harness.process import BUILD, PAWL, background, defer, reserve_port, run
 from harness.proxy import Proxy
 from harness.servers import Redis
@@ -84,13 +85,30 @@ def test_connect_timeout_covers_the_node_that_a_cluster_names():
     wait_until(lambda: "cluster_state:ok" in run("redis-cli", "-p", node.port, "CLUSTER", "INFO"))
 
     proxy.frozen = True
-    job = background(
-        PAWL, "run", "-n", "-t", "5m", "-u", node.url + "?connect_timeout=120", "n", "true"
-    )
-    wait_until(lambda: proxy.connections > 0)
-    let_pass(6)
-    proxy.frozen = False
-    assert job.wait(PATIENCE) == 0
+    url = node.url + "?connect_timeout=120"
+    commands = [("run", "-n", "-t", "5m", "-u", url, "n", "true"), *subcommands(url, "redis")[3:]]
+    with ThreadPoolExecutor(len(commands)) as pool:
+        results = start_all(pool, commands)
+        wait_until(lambda: proxy.connections >= len(commands))
+        let_pass(6)
+        proxy.frozen = False
+        list(results)
+
+
+@pytest.mark.slow
+def test_connect_timeout_covers_a_reconnect(service):
+    proxy = Proxy(service)
+    client = Client(add_parameter(proxy.url, "connect_timeout=120"))
+    client.cycle()
+    proxy.frozen = True
+    proxy.cut()
+    let_pass(0.5)
+
+    with ThreadPoolExecutor() as pool:
+        attempt = pool.submit(client.cycle, "other", wait=0)
+        let_pass(7)  # MySQL ends a handshake after 10 s.
+        proxy.frozen = False
+        attempt.result()
 
 
 @pytest.mark.parametrize(

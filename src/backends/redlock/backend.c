@@ -58,6 +58,7 @@ static enum op_result parse_url(const struct url *url, struct backend *backend, 
     if (resp_config_parse(url, &backend->config, error) != OP_OK) return OP_FAILED;
 
     backend->timeout_ms = timeout_ms;
+    backend->connect_timeout_ms = url->connect_timeout_ms;
     backend->durable = durable && strcmp(durable, "on") == 0;
     backend->node_count = (int)backend->config.n_hosts;
     backend->quorum = backend->node_count / 2 + 1;

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #define CONNECT_GRACE_MS 50
+#define CONNECTING_REPORT_MS 500 /* the core must keep hearing that a connect is in progress */
 
 /* A call completes before its last replies arrive. The next call usually reads them, so the worker
  * takes over only after this time. */
@@ -56,6 +57,20 @@ enum conn_status redlock_flush(struct backend_conn *conn, pawl_error *error) {
     return CONN_OK;
 }
 
+/* Returns whether a quorum depends on instances that are still within the URL's connect timeout. */
+static bool awaits_connect(const struct backend_conn *conn, int64_t now) {
+    const struct backend *backend = conn->backend;
+    int ready = 0, connecting = 0;
+
+    for (int i = 0; i < backend->node_count; i++) {
+        const struct redlock_node *node = &conn->nodes[i];
+        ready += node_is_ready(node);
+        connecting += node_is_connecting(node) &&
+                      now < clock_after_ms(node->waiting_since_ns, backend->connect_timeout_ms);
+    }
+    return ready < backend->quorum && ready + connecting >= backend->quorum;
+}
+
 void redlock_wait_set(struct backend_conn *conn, struct wait_set *set) {
     if (conn->subscriber) {
         resp_subscriber_wait_set(conn->subscriber, set);
@@ -65,6 +80,8 @@ void redlock_wait_set(struct backend_conn *conn, struct wait_set *set) {
     int64_t now = clock_now_ns();
     if (!list_is_empty(&conn->active.fanouts)) set->wake_at_ns = conn->next_timer_ns;
     set->background = conn->recovery != NULL;
+    set->connecting = conn->backend->connect_timeout_ms && awaits_connect(conn, now);
+    if (set->connecting) wait_set_wake_at(set, clock_after_ms(now, CONNECTING_REPORT_MS));
 
     for (int i = 0; i < conn->backend->node_count; i++) {
         const struct redlock_node *node = &conn->nodes[i];

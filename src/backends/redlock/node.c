@@ -123,6 +123,7 @@ int64_t node_stalled_at_ns(const struct redlock_node *node) {
 
     int64_t limit_ms = max_i64(STALL_MIN_MS, node->conn->backend->ttl_ms / STALL_TTL_DIVISOR);
     limit_ms = min_i64(limit_ms << min_i64(node->stalls, STALL_DOUBLINGS_MAX), STALL_MAX_MS);
+    if (!node->ready) limit_ms = max_i64(limit_ms, node->conn->backend->connect_timeout_ms);
     int64_t limit_ns = max_i64(limit_ms * NS_PER_MS, STALL_RTT_FACTOR * node->rtt_ns);
     return max_i64(node->waiting_since_ns + limit_ns, node->keep_until_ns);
 }

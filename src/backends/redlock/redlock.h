@@ -47,6 +47,7 @@ struct backend {
     struct resp_config config;
     int node_count;
     int quorum;
+    int64_t connect_timeout_ms; /* from the URL, or 0 */
     int64_t timeout_ms; /* how long to wait for a slow instance; 0 derives it from RTT and TTL */
     bool durable;       /* instances lose no writes when they restart */
     int64_t ttl_ms;     /* the client's default */
