@@ -8,7 +8,7 @@
 #ifndef PAWL_BASE_REVISION_H
 #define PAWL_BASE_REVISION_H
 
-#define POSTGRESQL_REVISION 2
+#define POSTGRESQL_REVISION 3
 #define POSTGRESQL_OLDEST_CLIENT 2
 
 /* These are text, because they are pasted into statements. The statements that install a revision

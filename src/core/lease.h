@@ -47,6 +47,7 @@ struct lease {
     int refs;       /* members, requests, and the list of shared leases */
     bool preparing; /* a member is creating or checking this shared lease */
     bool fixed;     /* is no longer renewed automatically */
+    bool skipped;   /* its last renewal was skipped */
     bool retired;   /* accepts no new members, so that it eventually ends */
 };
 

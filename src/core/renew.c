@@ -9,7 +9,8 @@
 #include <string.h>
 
 #define BATCH_MAX 256
-#define LEASES_PER_RUN 2048 /* the worker then does its I/O, and lets other threads run */
+#define SKIP_PAUSE_DIVISOR 256 /* of the ttl; the pause before a skipped renewal is repeated */
+#define LEASES_PER_RUN 2048    /* the worker then does its I/O, and lets other threads run */
 
 /* One renew or revoke call, or a sweep. */
 struct batch {
@@ -185,6 +186,11 @@ static void match_keys(pawl_client *client, struct lease *lease, struct lease_re
     if (lease->retired) start_sweep(client, lease, entry, n_orphans);
 }
 
+static void repeat_skipped(pawl_client *client, struct lease *lease) {
+    int64_t at_ns = clock_now_ns() + lease->validity.ttl_ns / SKIP_PAUSE_DIVISOR;
+    lease_schedule(&client->leases, lease, min_i64(at_ns, lease->validity.valid_until_ns));
+}
+
 static void apply_result(struct batch *batch, struct lease_renewal *entry,
                          const struct call *call) {
     pawl_client *client = batch->client;
@@ -194,10 +200,11 @@ static void apply_result(struct batch *batch, struct lease_renewal *entry,
 
     if (result == OP_OK && entry->list_keys) match_keys(client, lease, entry, call->sent_ns);
 
+    lease->skipped = entry->skipped;
     if (result == OP_REJECTED)
         renew_end_lease(client, lease, PAWL_LOST_REVOKED, LOST_REVOKED_MESSAGE);
     else if (entry->skipped && is_responsible(batch, lease))
-        lease_schedule(&client->leases, lease, clock_now_ns());
+        repeat_skipped(client, lease);
     else if (result != OP_OK)
         handle_failure(batch, lease, call);
     else if (lease_is_expired(lease, clock_now_ns()))
@@ -408,8 +415,10 @@ static void report_late_start(struct lease *lease) {
             lock_emit(lock_of(member), PAWL_EVENT_RENEWAL_LATE);
 }
 
-/* Returns whether the lease is due soon enough to join a batch that is being sent anyway. */
-static bool can_renew_early(const struct lease *lease, int64_t now_ns) {
+/* Returns whether the lease is due soon enough to join the batch of `first`. A backend waits for
+ * skipped leases only if the batch has no others, so those must not keep joining it. */
+static bool can_renew_early(const struct lease *lease, const struct lease *first, int64_t now_ns) {
+    if (first->skipped && !lease->skipped) return false;
     return lease->timer.at_ns <= now_ns + lease->validity.ttl_ns / 8 &&
            lease->timer.at_ns < lease->validity.valid_until_ns && !list_is_empty(&lease->members);
 }
@@ -422,7 +431,8 @@ void renew_run(pawl_client *client) {
 
     for (int i = 0; i < LEASES_PER_RUN; i++) {
         struct lease *lease = lease_next(&client->leases);
-        if (!lease || (lease->timer.at_ns > now && (n == 0 || !can_renew_early(lease, now)))) break;
+        if (!lease) break;
+        if (lease->timer.at_ns > now && (n == 0 || !can_renew_early(lease, due[0], now))) break;
 
         if (lease_is_expired(lease, now)) {
             expire(client, lease,

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pymysql
 import pytest
 from faults.test_batches import NAMES, await_grants
-from harness.libpawl import DEGRADED, WAITING, Client
+from harness.libpawl import DEGRADED, WAITING, Client, Unreachable
 from harness.process import defer
 from harness.proxy import Proxy
 from harness.servers import MySQL, PostgreSQLLeases
@@ -20,8 +20,7 @@ class MySQLRows:
         self.service = MySQL(*options, f"--binlog-format={binlog_format}").init()
         self.url = self.service.url
 
-    def lock_rows(self, names):
-        """Lock rows in a transaction, and return a function that ends it."""
+    def connect(self):
         connection = pymysql.connect(
             host="127.0.0.1",
             port=self.service.port,
@@ -30,9 +29,24 @@ class MySQLRows:
             database="test",
         )
         defer(connection.close)
+        return connection
+
+    def lock_table(self):
+        self.connect().cursor().execute("LOCK TABLES pawl_lease WRITE")
+
+    def lock_rows(self, names):
+        """Lock rows in a transaction, and return a function that ends it."""
+        connection = self.connect()
         for name in names:
             connection.cursor().execute("SELECT 1 FROM pawl_lease WHERE name = %s FOR UPDATE", name)
         return connection.commit
+
+    def slow_down_commits(self):
+        self.service(
+            "SET GLOBAL binlog_commit_wait_count = 1000, binlog_commit_wait_usec = 50000"
+            if "MariaDB" in self.service("SELECT VERSION()")
+            else "SET GLOBAL binlog_group_commit_sync_delay = 50000"
+        )
 
     def log_position(self):
         return self.service("SHOW BINARY LOGS")
@@ -48,6 +62,9 @@ class PostgreSQLRows:
         self.service = PostgreSQLLeases(**settings).init()
         self.url = self.service.url
 
+    def lock_table(self):
+        self.service.connect()("BEGIN; LOCK TABLE pawl.leases")
+
     def lock_rows(self, names):
         connection = self.service.connect()
         connection("BEGIN")
@@ -55,6 +72,17 @@ class PostgreSQLRows:
             "SELECT FROM pawl.leases WHERE name = ANY (%s) FOR UPDATE", [list(names)]
         )
         return connection.commit
+
+    def slow_down_commits(self):
+        """The delay of commit_delay needs fsync, which would make the test depend on the disk."""
+        self.service(
+            "CREATE FUNCTION pause() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN "
+            "IF current_setting('test.paused', true) IS DISTINCT FROM 'yes' THEN "
+            "PERFORM set_config('test.paused', 'yes', true), pg_sleep(0.05); END IF; "
+            "RETURN NULL; END $$; "
+            "CREATE CONSTRAINT TRIGGER pause AFTER INSERT OR UPDATE ON pawl.leases "
+            "INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION pause()"
+        )
 
     def log_position(self):
         return self.service("SELECT pg_current_wal_insert_lsn()")
@@ -191,7 +219,7 @@ def test_waiters_form_no_backlog_in_front_of_a_free_name(database):
 
 
 @pytest.mark.slow
-def test_poll_does_not_wait_for_a_locked_row(database):
+def test_poll_of_a_held_lease_does_not_wait_for_its_row(database):
     events = []
     Client(database.url).acquire()
     Client(database.url, observe=lambda event: events.append(event.type)).start()
@@ -199,6 +227,22 @@ def test_poll_does_not_wait_for_a_locked_row(database):
     database.lock_rows(["n"])
     let_pass(6)
     assert DEGRADED not in events
+
+
+# Guarantees: pglease-6
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["rows", "table"])
+def test_locked_row_of_an_expired_lease_is_an_outage(database, kind):
+    urls = {database.url, getattr(database.service, "sql_url", database.url)}  # advisory locks too
+    Client(database.url).acquire(ttl=4, fixed=True)
+    waiters = [start_waiters(url, ["n"], wait=10)[0] for url in [*urls, database.url]]
+    database.lock_rows(["n"]) if kind == "rows" else database.lock_table()
+
+    for waiter in waiters:
+        assert waiter.client.next_event(PATIENCE).code == 5, "Unreachable"
+    for url in urls:
+        with pytest.raises(Unreachable):
+            Client(url).acquire(wait=0)
 
 
 # A client has fewer than 12 connections for acquires and releases.
@@ -258,6 +302,32 @@ def test_renewal_queues_for_a_row_that_is_always_locked(database):
         done.set()
     assert not any(rival.exception() for rival in rivals)
     assert not is_lost and neighbour.held
+
+
+# Guarantees: pglease-7
+@pytest.mark.slow
+def test_slow_commits_and_busy_names_end_no_lease(database):
+    """Commits take 50 ms. Readers keep the rows of held leases locked, where leases have readers."""
+
+    def keep_cycling(name):
+        rival = Client(database.url)
+        while not done.is_set():
+            rival.cycle(name, shared=shared)
+
+    shared, done = isinstance(database, PostgreSQLRows), threading.Event()
+    busy = ["a", "b", "c"]
+    names = busy * 100 + NAMES[:20] if shared else NAMES
+    client = Client(database.url, ttl=12)
+    locks = [client.start(name, shared=shared) for name in names]
+    await_grants(client, len(locks))
+
+    database.slow_down_commits()
+    with ThreadPoolExecutor(9) as pool:
+        rivals = [pool.submit(keep_cycling, name) for name in busy * 3]
+        let_pass(15)
+        done.set()
+    assert not any(rival.exception() for rival in rivals)
+    assert sum(not lock.held for lock in locks) == 0
 
 
 @pytest.mark.slow

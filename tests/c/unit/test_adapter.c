@@ -75,6 +75,12 @@ static enum op_result fake_renew_all(struct blocking_session *session, struct le
     return run_all("renew", leases, n, error);
 }
 
+static enum op_result fake_renew_readers(struct blocking_session *session,
+                                         struct lease_record leases[], int n,
+                                         struct deadline deadline, pawl_error *error) {
+    return run("renew readers", leases->name, error);
+}
+
 static enum op_result fake_release(struct blocking_session *session,
                                    const struct lease_record *lease,
                                    const struct lease_record *successor, struct deadline deadline,
@@ -133,6 +139,7 @@ static const struct blocking_ops ops = {
     .transfer = fake_transfer,
     .renew = fake_renew,
     .renew_all = fake_renew_all,
+    .renew_readers = fake_renew_readers,
     .release = fake_release,
     .acquire_all = fake_acquire_all,
     .release_all = fake_release_all,
@@ -295,21 +302,34 @@ static void test_renewal_reports_skipped_leases_unless_it_has_only_those(void **
 
     for (int round = 0; round < 2; round++) { /* The first one must not block the second. */
         reset(OP_OK);
-        batch_ttls_ms[0] = batch_ttls_ms[1] = LEASE_SKIPPED;
-        send_renewals(2);
-        assert_string_equal(operations, "renew 2 from z; renew z; renew y; ");
-        assert_true(renewals[1].result == OP_OK && renewals[1].remaining_ms == TTL_MS);
+        batch_ttls_ms[0] = LEASE_SKIPPED;
+        send_renewals(1);
+        assert_string_equal(operations, "renew 1 from z; renew z; ");
+        assert_true(renewals[0].result == OP_OK && renewals[0].remaining_ms == TTL_MS);
     }
 }
 
-static void test_renewal_that_fails_after_a_success_is_indeterminate(void **state) {
-    for (int bad = 0; bad < 2; bad++) {
-        reset(OP_OK);
-        batch_ttls_ms[0] = batch_ttls_ms[1] = LEASE_SKIPPED;
-        requests[bad].name = "bad";
-        send_renewals(2);
-        assert_int_equal(calls[0].result, bad ? OP_INDETERMINATE : OP_FAILED);
-    }
+static void test_readers_of_one_name_wait_together(void **state) {
+    reset(OP_OK);
+    for (int i = 0; i < 5; i++)
+        batch_ttls_ms[i] = LEASE_SKIPPED;
+    requests[2].name = "z";
+    requests[4].name = "z";
+    send_renewals(5);
+
+    /* A stalled machine delivers the first name's results before it waits for the second. */
+    assert_non_null(strstr(operations, "renew 5 from z; renew readers z; "));
+    for (int i = 0; i < 5; i++)
+        assert_true(i == 1 || (renewals[i].result == OP_OK && !renewals[i].skipped));
+}
+
+static void test_failed_wait_skips_the_other_names(void **state) {
+    reset(OP_OK);
+    batch_ttls_ms[0] = batch_ttls_ms[1] = LEASE_SKIPPED;
+    requests[0].name = "bad";
+    send_renewals(2);
+    assert_int_equal(calls[0].result, OP_FAILED);
+    assert_true(!renewals[0].skipped && renewals[1].skipped);
 }
 
 static void test_extension_and_delayed_release_wait_for_their_row(void **state) {
@@ -480,7 +500,8 @@ int main(void) {
         cmocka_unit_test(test_failure_decides_the_result_and_the_fate_of_the_session),
         cmocka_unit_test(test_broken_session_runs_no_further_call),
         cmocka_unit_test(test_renewal_reports_skipped_leases_unless_it_has_only_those),
-        cmocka_unit_test(test_renewal_that_fails_after_a_success_is_indeterminate),
+        cmocka_unit_test(test_readers_of_one_name_wait_together),
+        cmocka_unit_test(test_failed_wait_skips_the_other_names),
         cmocka_unit_test(test_extension_and_delayed_release_wait_for_their_row),
         cmocka_unit_test(test_verification_compares_the_owner_and_the_token),
         cmocka_unit_test(test_scan_finds_only_the_slots_of_its_semaphore),

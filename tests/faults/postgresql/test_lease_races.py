@@ -55,14 +55,15 @@ def test_advisory_waiter_sees_a_grant_that_was_committing(db, shared):
 
 # Guarantees: pglease-1
 @pytest.mark.parametrize("operation, owner", [("renew", "A"), ("transfer", "B")])
-def test_lease_that_expires_while_it_is_prolonged_stays_busy(db, operation, owner):
+def test_lease_that_expires_while_it_is_prolonged_is_not_granted(db, operation, owner):
     direct, change = Client(db.url), db.connect()
     db(request("acquire", "A", "2 s"))
     assert change("BEGIN;" + request(operation, owner, replaced="A"))
     await_expiry(db)
 
-    assert direct.is_busy()
-    assert not db.connect()(TRY_LOCK)
+    with pytest.raises(Unreachable, match="another transaction has locked"):
+        direct.acquire(wait=0)
+    db.connect().fails(TRY_LOCK, "PW012", "locked lease")
     rival = db.connect()
     db.start_blocked(rival, request("acquire", "C"))
     change("COMMIT")

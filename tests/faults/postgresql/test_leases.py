@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from faults.postgresql.common import QUIET, raises
+from faults.test_lease_rows import start_waiters
 from harness.command import pawl
 from harness.libpawl import Busy, Client, Denied, Invalid, Lost, Unreachable, Unsupported
 from harness.process import PAWL, background
@@ -288,12 +289,11 @@ def test_demoted_primary_grants_nothing_to_a_connected_superuser():
         client.acquire(wait=0)
 
 
-def test_waiter_behind_an_advisory_lock_neither_writes_nor_locks_the_row(db, leases, direct):
+def test_waiter_behind_an_advisory_lock_neither_writes_nor_locks_the_row(db, url, direct):
     version = "SELECT concat_ws(' ', ctid, xmin, xmax) FROM pawl.leases"
     direct.acquire()
-    assert leases.is_busy()
+    start_waiters(url, ["n"])
     before = db(version)
-    leases.start()
     assert stays(lambda: db(version) == before, 1.5)
 
 
@@ -323,3 +323,71 @@ def test_new_names_displace_unused_rows(db, leases):
         leases.cycle(f"new{i}")
     assert db("SELECT count(*) FROM pawl.leases WHERE name !~ '^new'") < 150
     held.verify()
+
+
+# --- costs, counted in the pages that a transaction reads ---
+
+
+def requests(operation, names, shared=False):
+    """Return a statement with one request for each name, whose owners are numbered."""
+    row = f"(name, '', i::text, '', 0, '1 h', '0', {shared})::pawl.lease_request"
+    rows = f"ARRAY(SELECT {row} FROM unnest({names}) WITH ORDINALITY n (name, i))"
+    return f"SELECT count(*) FROM pawl.lease('{operation}', {rows}, true, 0)"
+
+
+def pages_read(connection, sql):
+    count = (
+        "SELECT sum(pg_stat_get_xact_blocks_fetched(oid)) FROM pg_class "
+        "WHERE relnamespace = 'pawl'::regnamespace"
+    )
+    before = connection(f"BEGIN; {count}")
+    connection(sql)
+    after = connection(count)
+    connection("COMMIT")
+    return after - before
+
+
+def add_leases(db, count):
+    """Add leases with one reader each."""
+    db(
+        f"WITH n AS (SELECT 'other' || i AS name FROM generate_series(1, {count}) i), "
+        "l AS (INSERT INTO pawl.leases (name, key, owner, expires) "
+        "SELECT name, hashtextextended(name, 0), '', now() + interval '1 h' FROM n) "
+        "INSERT INTO pawl.readers SELECT name, 'x', 1, now(), now() + interval '1 h', '' FROM n"
+    )
+
+
+def test_renewal_of_a_reader_does_not_read_the_others(db):
+    connection = db.connect()
+    connection(requests("acquire", "ARRAY['n']", shared=True))
+    db(
+        "INSERT INTO pawl.readers SELECT 'n', 'other' || i, 1, now(), now() + interval '1 h', '' "
+        "FROM generate_series(1, 10000) i"
+    )
+    assert pages_read(connection, requests("renew or skip", "ARRAY['n']", shared=True)) < 60
+
+
+@pytest.mark.parametrize("rows", [0, 1, 2])
+def test_plans_for_a_tiny_table_do_not_scan_a_large_one(db, rows):
+    key = "hashtextextended('n', 0)"
+    statements = [
+        requests(operation, "ARRAY['n']", shared)
+        for shared in (False, True)
+        for operation in ("acquire", "acquire", "renew", "renew or skip", "release", "break")
+    ]
+    statements[2:2] = "SELECT pawl.read_leases('n', 'n')", f"SELECT pawl.is_leased({key}, false)"
+    statements.append("EXECUTE holder")
+
+    db("ALTER TABLE pawl.leases SET (autovacuum_enabled = off)")
+    db("ALTER TABLE pawl.readers SET (autovacuum_enabled = off)")
+    add_leases(db, rows)
+    db("ANALYZE pawl.leases, pawl.readers")
+    connection = db.connect()
+    connection(f"PREPARE holder AS SELECT holder FROM pawl.leases_of({key})")
+    for sql in statements * 7:  # The server starts to keep a plan after five uses.
+        connection(sql)
+
+    db("DELETE FROM pawl.leases; DELETE FROM pawl.readers")
+    add_leases(db, 50000)
+    pages = {sql: pages_read(connection, sql) for sql in statements}
+    assert {sql: count for sql, count in pages.items() if count > 150} == {}

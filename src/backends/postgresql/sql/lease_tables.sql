@@ -18,9 +18,14 @@ CREATE TABLE IF NOT EXISTS pawl.leases (
   holder text, -- see base/holder_info.h
   waiter text, -- the owner that has claimed the next turn
   waiter_since timestamptz, -- when that owner began to wait
-  turn_ends timestamptz, -- see pawl.lease_admits
-  UNIQUE (key, name)
+  turn_ends timestamptz -- see pawl.lease_admits
 ) WITH (fillfactor = 50, vacuum_truncate = false);
+
+-- If this index included the name, a plan for a tiny table could scan all of it to find a name.
+-- CREATE INDEX IF NOT EXISTS would block writers even if the index exists.
+IF to_regclass('pawl.leases_key') IS NULL THEN
+  CREATE INDEX leases_key ON pawl.leases (key);
+END IF;
 
 -- The holders of shared leases. These rows change only under the lock of their row in pawl.leases,
 -- which expires with the last of them.
@@ -36,8 +41,9 @@ CREATE TABLE IF NOT EXISTS pawl.readers (
 
 -- Every role can see who holds a lease, as it can for an advisory lock. A name can contain personal
 -- data, and an owner can be a ticket, so those two columns need the privilege to read the table.
-IF to_regclass('pawl.held_leases') IS NULL THEN
-  CREATE VIEW pawl.held_leases AS
+-- OFFSET 0 makes each plan look up the readers by name.
+IF to_regclass('pawl.held_leases') IS NULL OR installed_revision < 3 THEN
+  CREATE OR REPLACE VIEW pawl.held_leases AS
     SELECT l.key,
       CASE WHEN may_read THEN l.name END AS name,
       CASE WHEN may_read THEN coalesce(r.owner, l.owner) END AS owner,
@@ -46,10 +52,18 @@ IF to_regclass('pawl.held_leases') IS NULL THEN
       coalesce(r.since, l.since) AS since,
       coalesce(r.expires, l.expires) AS expires,
       l.owner = '' AS shared
-    FROM pawl.leases l LEFT JOIN pawl.readers r ON r.name = l.name AND l.owner = '',
+    FROM pawl.leases l LEFT JOIN LATERAL
+        (SELECT * FROM pawl.readers WHERE name = l.name AND l.owner = '' OFFSET 0) r ON true,
       (SELECT has_table_privilege('pawl.leases'::regclass, 'SELECT')) caller (may_read)
     WHERE coalesce(r.expires, l.expires) > statement_timestamp();
 END IF;
+
+-- Returns the holders of one key's leases. The setting is explained at pawl.lease.
+CREATE OR REPLACE FUNCTION pawl.leases_of(id bigint) RETURNS SETOF pawl.held_leases
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+BEGIN
+  RETURN QUERY SELECT * FROM pawl.held_leases WHERE key = id;
+END $$;
 
 -- This is 0 until the first request for a lease, which spares advisory locks the lookup in most
 -- databases. Unlike a table, a sequence is read without a snapshot.
@@ -59,31 +73,34 @@ IF to_regclass('pawl.has_leases') IS NULL THEN
 END IF;
 
 -- Implements pawl.is_leased. It must be VOLATILE, so that each statement has a new snapshot.
+-- Its error differs from lock_not_available, which a caller would take for a busy lock.
 CREATE OR REPLACE FUNCTION pawl.find_lease(id bigint, shared boolean) RETURNS boolean
-LANGUAGE plpgsql VOLATILE SECURITY DEFINER
-SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET lock_timeout = '@ROW_WAIT_S@ s' AS $$
 DECLARE
   clock timestamptz := clock_timestamp();
   ends timestamptz;
 BEGIN
-  SELECT max(expires) INTO ends FROM pawl.leases WHERE key = id AND NOT (shared AND owner = '');
+  BEGIN
+    SELECT max(expires) INTO ends FROM pawl.leases WHERE key = id AND NOT (shared AND owner = '');
 
-  -- A renewal or transfer may have started before the expiry, and may still be committing. Locking
-  -- the row waits for it. A later one will see the expiry too, by rule 3.
-  IF isfinite(ends) AND ends <= clock THEN
-    BEGIN
+    -- A renewal or transfer may have started before the expiry, and may still be committing.
+    -- Locking the row waits for it. A later one will see the expiry too, by rule 3.
+    IF isfinite(ends) AND ends <= clock THEN
       SET LOCAL lock_timeout = @BRIEF_ROW_WAIT_MS@;
       SELECT max(expires) INTO ends
         FROM (SELECT expires FROM pawl.leases
               WHERE key = id AND NOT (shared AND owner = '') FOR SHARE) locked;
       RAISE SQLSTATE @SQLSTATE_UNDO_BLOCK@; -- unlocks the row before the caller's transaction ends
-    EXCEPTION
-      WHEN SQLSTATE @SQLSTATE_UNDO_BLOCK@ THEN
-        NULL;
-      WHEN lock_not_available THEN
-        RETURN true;
-    END;
-  END IF;
+    END IF;
+  EXCEPTION
+    WHEN SQLSTATE @SQLSTATE_UNDO_BLOCK@ THEN
+      NULL;
+    WHEN lock_not_available THEN
+      RAISE EXCEPTION 'pawl: locked lease: another transaction has locked this lock''s row in '
+        'pawl.leases, or the whole table'
+        USING ERRCODE = @SQLSTATE_LOCKED_LEASE@, HINT = 'End that transaction.';
+  END;
   RETURN coalesce(ends > clock, false);
 END $$;
 

@@ -25,3 +25,11 @@ IF installed_revision < 2 THEN
       pawl.fence_refuse, pawl.fence_step, pawl.seal;
   END IF;
 END IF;
+
+IF installed_revision < 3 THEN
+  -- lease_tables.sql replaces the view. Its readers lock it before its tables, and so does this.
+  IF to_regclass('pawl.held_leases') IS NOT NULL THEN
+    LOCK TABLE pawl.held_leases;
+  END IF;
+  ALTER TABLE pawl.leases DROP CONSTRAINT IF EXISTS leases_key_name_key;
+END IF;
