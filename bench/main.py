@@ -92,7 +92,7 @@ def main():
 
     missed = [row["target"] for row in rows if row.get("met") is False]
     if missed:
-        progress(f"missed targets: {'; '.join(missed)}")
+        progress(f"missed limits: {'; '.join(missed)}")
     return 3 if missed else 0
 
 

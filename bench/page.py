@@ -130,7 +130,7 @@ def targets_text(rows):
         value = format(row["value"], ",.0f" if row["value"] >= 20 else ".3g")
         return [row["target"], value, row["limit"], "met" if row["met"] else "**missed**"]
 
-    return markdown_table(["metric", "measured", "target", "result"], map(line, rows))
+    return markdown_table(["metric", "measured", "limit", "result"], map(line, rows))
 
 
 def section_text(section, rows):
