@@ -31,6 +31,9 @@ class MySQLRows:
         defer(connection.close)
         return connection
 
+    def expire_soon(self):
+        self.service("UPDATE pawl_lease SET expires = UTC_TIMESTAMP(6) + INTERVAL 4 SECOND")
+
     def lock_table(self):
         self.connect().cursor().execute("LOCK TABLES pawl_lease WRITE")
 
@@ -61,6 +64,9 @@ class PostgreSQLRows:
         settings = {"wal_level": "minimal", "max_wal_senders": 0, "autovacuum": "off"}
         self.service = PostgreSQLLeases(**settings).init()
         self.url = self.service.url
+
+    def expire_soon(self):
+        self.service("UPDATE pawl.leases SET expires = now() + interval '4 s'")
 
     def lock_table(self):
         self.service.connect()("BEGIN; LOCK TABLE pawl.leases")
@@ -234,8 +240,14 @@ def test_poll_of_a_held_lease_does_not_wait_for_its_row(database):
 @pytest.mark.parametrize("kind", ["rows", "table"])
 def test_locked_row_of_an_expired_lease_is_an_outage(database, kind):
     urls = {database.url, getattr(database.service, "sql_url", database.url)}  # advisory locks too
-    Client(database.url).acquire(ttl=4, fixed=True)
-    waiters = [start_waiters(url, ["n"], wait=10)[0] for url in [*urls, database.url]]
+    Client(database.url).acquire(fixed=True)
+    events = []
+    clients = [Client(url, observe=lambda event: events.append(event.type)) for url in [*urls] * 3]
+    for client in clients:
+        client.connect()
+    waiters = [client.start(wait=15) for client in clients]
+    wait_until(lambda: events.count(WAITING) >= len(waiters))
+    database.expire_soon()
     database.lock_rows(["n"]) if kind == "rows" else database.lock_table()
 
     for waiter in waiters:
@@ -307,7 +319,7 @@ def test_renewal_queues_for_a_row_that_is_always_locked(database):
 # Guarantees: pglease-7
 @pytest.mark.slow
 def test_slow_commits_and_busy_names_end_no_lease(database):
-    """Commits take 50 ms. Readers keep the rows of held leases locked, where leases have readers."""
+    """Commits take 50 ms. If leases can be shared, other readers keep their rows locked."""
 
     def keep_cycling(name):
         rival = Client(database.url)

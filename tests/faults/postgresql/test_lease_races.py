@@ -63,7 +63,7 @@ def test_lease_that_expires_while_it_is_prolonged_is_not_granted(db, operation, 
 
     with pytest.raises(Unreachable, match="another transaction has locked"):
         direct.acquire(wait=0)
-    db.connect().fails(TRY_LOCK, "PW012", "locked lease")
+    db.connect().fails(TRY_LOCK, "53W01", "locked lease")
     rival = db.connect()
     db.start_blocked(rival, request("acquire", "C"))
     change("COMMIT")
@@ -82,6 +82,17 @@ def test_lease_that_expires_during_the_wait_for_its_row_is_not_prolonged(db, ope
     assert reader("SELECT pawl.try_lock('n')")
     reader("COMMIT")
     assert late.receive() == 0
+
+
+# Guarantees: pglease-6
+def test_session_that_waits_for_a_locked_row_is_not_taken_for_a_holder(db):
+    db(request("acquire", "A", "0"))
+    begin(db, "SELECT true FROM pawl.leases FOR UPDATE")
+    begin(db, "SELECT pg_try_advisory_xact_lock(hashtextextended('n', 0))")
+
+    with pytest.raises(Unreachable, match="another transaction has locked"):
+        Client(db.url).acquire(wait=0)
+    db.connect().fails(TRY_LOCK, "53W01", "locked lease")
 
 
 @pytest.mark.parametrize("is_new", [True, False])
