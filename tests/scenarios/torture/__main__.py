@@ -14,7 +14,7 @@ from unittest import SkipTest
 
 from harness import process
 
-from . import bank, schedule, workload
+from . import bank, previous, schedule, workload
 from .deployments import DEPLOYMENTS, Replicated
 
 
@@ -71,6 +71,12 @@ def parse_arguments(words=None):
         choices=["read-committed", "repeatable-read", "serializable"],
         help="of the bank's transactions (default: read-committed)",
     )
+    add(
+        "--previous",
+        metavar="BUILD_DIR",
+        help="start with that build of pawl, upgrade under load, and then run both versions; "
+        "the fence is on the service by default, if that can keep one",
+    )
     add("--schedule", action="store_true", help="print the faults instead of running")
     add("--json", action="store_true", help="print the result as JSON")
 
@@ -96,12 +102,15 @@ def parse_arguments(words=None):
             is_bank and (given.callers or given.hold or given.schedule or given.fence == "service"),
             "--callers, --hold, --schedule and --fence service do not apply to the bank",
         ),
+        (is_bank and given.previous, "--previous does not apply to the bank"),
         (is_bank and not deployment.size, "the bank needs a network: a file lock cannot expire"),
         (is_bank and issubclass(deployment, Replicated), "the bank has no failovers"),
     ]:
         if refused:
             parser.error(message)
 
+    if given.previous and deployment.dialect:
+        given.fence = given.fence or "service"
     fields = {
         name: value
         for name, value in vars(given).items()
@@ -132,8 +141,9 @@ def main():
     process.forget_libpq_variables()
 
     print(title, file=sys.stderr if given.json else sys.stdout, flush=True)
+    kind = bank if options.workload == "bank" else previous if options.previous else workload
     try:
-        result = (bank if options.workload == "bank" else workload).torture(options)
+        result = kind.torture(options)
     except SkipTest as missing:
         print(f"torture: {missing}", file=sys.stderr)
         return 125

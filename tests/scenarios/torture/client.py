@@ -9,6 +9,7 @@ import copy
 import ctypes
 import itertools
 import math
+import mmap
 import os
 import pickle
 import queue
@@ -40,14 +41,20 @@ def slot_name(name, slot):
     return name if slot == 1 else f"{name}#{slot}"
 
 
-def host(channel, recovery):
+def map_time(path):
+    """Return a number that is shared by the processes that map this file."""
+    with open(path, "r+b") as file:
+        return ctypes.c_double.from_buffer(mmap.mmap(file.fileno(), 0))
+
+
+def host(channel, recovery_file):
     """Wait for the settings of a client, fork it, and replace it whenever it is killed.
 
     The run forks its hosts before it has threads and connections, which a client must not inherit.
-    `recovery` is shared memory, in which the run stores the time at which all faults had ended.
+    In `recovery_file`, the run stores the time at which all faults had ended.
     """
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    settings = pickle.loads(channel.recv(65536))
+    settings, recovery = pickle.loads(channel.recv(65536)), map_time(recovery_file)
 
     def report(*message):
         channel.send(pickle.dumps(message))

@@ -26,6 +26,15 @@ from .schedule import CLIENT_FAULTS, CLUSTER_FAULTS, NETWORK_FAULTS
 PERSISTENT = "--appendonly", "yes", "--appendfsync", "no"
 
 
+def initialize(url):
+    def succeeds():
+        with scope(), contextlib.suppress(Unreachable, Unsafe):
+            Client(url).init()
+            return True
+
+    wait_until(succeeds)
+
+
 class Deployment:
     """A subclass defines `start`, which returns the servers."""
 
@@ -41,7 +50,7 @@ class Deployment:
     needs_init = False
     dialect = None  # of a fence on the service; None if it has none, or a failover can lose it
 
-    def __init__(self):
+    def __init__(self, init=True):
         self.servers = self.start()
         self.ports = [server.port for server in self.servers]
         self.url = self.url_at(self.ports)
@@ -49,13 +58,8 @@ class Deployment:
         self.counts = {}  # for the report
         self._down = set()  # the servers that a fault has stopped or killed
         self._network_faults = collections.Counter()  # by proxy and kind
-        if self.needs_init:
-            wait_until(self._try_to_init)
-
-    def _try_to_init(self):
-        with scope(), contextlib.suppress(Unreachable, Unsafe):
-            Client(self.url).init()
-            return True
+        if init and self.needs_init:
+            initialize(self.url)
 
     def url_at(self, ports):
         return self.servers[0].url_at(ports)
@@ -284,8 +288,8 @@ class Replicated(Deployment):
 
     permitted = ("crash",)
 
-    def __init__(self):
-        super().__init__()
+    def __init__(self, init=True):
+        super().__init__(init)
         self.counts["failovers"] = 0
 
     def crash(self, fault):

@@ -45,10 +45,13 @@ class Store:
 
     def create(self):
         """On PostgreSQL and MySQL, pawl_init has already created the table of the fences."""
-        if self.dialect == "sqlite":
-            self._execute("PRAGMA journal_mode = WAL", *_generate("install_sql", b"sqlite"))
         if self.dialect != "redis":
             self._execute("CREATE TABLE writes (name text, token bigint)")
+        self.install()
+
+    def install(self):
+        if self.dialect == "sqlite":
+            self._execute("PRAGMA journal_mode = WAL", *_generate("install_sql", b"sqlite"))
         self._close()
 
     def write(self, lock, token):

@@ -4,7 +4,6 @@ import collections
 import contextlib
 import dataclasses
 import math
-import multiprocessing
 import os
 import pickle
 import sched
@@ -42,6 +41,7 @@ class Options:
     rtt: float = 0
     fence: str = "local"
     isolation: str = "read-committed"
+    previous: str = ""
 
 
 class Journal:
@@ -103,20 +103,42 @@ class Journal:
 
 
 class Run:
+    """previous.py overrides some steps."""
+
+    start_order = range(CLIENTS)
+
     def __init__(self, options):
         self.options = options
-        self.recovery = multiprocessing.RawValue("d", math.inf)
+        self.recovery_file = process.temporary_directory() / "recovery"
+        self.recovery_file.write_bytes(bytes(8))
+        self.recovery = client.map_time(self.recovery_file)
+        self.recovery.value = math.inf
         ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         process.defer(ours.close)
         with theirs:
-            self.hosts = [process.Child(client.host, theirs, self.recovery) for _ in range(CLIENTS)]
+            self.hosts = self.start_hosts(theirs)
 
-        self.deployment = DEPLOYMENTS[options.backend]()
+        self.deployment = self.deploy()
         self.paused = set()
         self.journal = Journal(ours)
         self.start_clients(ours)
         process.defer(self.stop_clients)
-        wait_until(lambda: len(self.journal.clients) == CLIENTS or self.journal.counts["crashes"])
+        self.await_clients()
+
+    def start_hosts(self, channel):
+        return [process.Child(client.host, channel, self.recovery_file) for _ in range(CLIENTS)]
+
+    def deploy(self):
+        return DEPLOYMENTS[self.options.backend]()
+
+    def create_store(self, store):
+        store.create()
+
+    def await_clients(self, count=CLIENTS):
+        wait_until(lambda: len(self.journal.clients) == count or self.journal.counts["crashes"])
+
+    def amend(self, result):
+        return result
 
     def start_clients(self, channel):
         """Network faults affect half of the clients."""
@@ -136,9 +158,9 @@ class Run:
                 return Store(deployment.dialect, deployment.fence_port(ports), timeout)
             return Store("sqlite", file, timeout, fenced=options.fence != "none")
 
-        store_at(deployment.ports).create()
+        self.create_store(store_at(deployment.ports))
         self.began = time.monotonic()
-        for index in range(CLIENTS):
+        for index in self.start_order:
             ports = faulty if index >= CLIENTS // 2 else reliable
             channel.send(
                 pickle.dumps(
@@ -247,13 +269,13 @@ class Run:
                     yield f"leaked: {error}"
 
 
-def torture(options, faults=None):
+def torture(options, faults=None, kind=Run):
     """Return the counts of a run. `faults` replaces the schedule that the seed selects."""
     if faults is None:
         faults = schedule.draw(DEPLOYMENTS[options.backend], options.seed, options.seconds)
 
     with process.scope():
-        run = Run(options)
+        run = kind(options)
         run.inject(faults)
         stuck = run.count_stuck_workers()
         leaks = list(run.find_leaks())
@@ -264,7 +286,7 @@ def torture(options, faults=None):
     journal, deployment = run.journal, run.deployment
     result = history.check(journal.events(), deployment.can_have_lost, deployment.can_be_outdated)
     found = result.counts
-    return {
+    summary = {
         "grants": journal.counts["grants"],
         **{
             name: journal.counts[name] for name in ["lost", "busy", "unreachable", "invalid_ticket"]
@@ -292,3 +314,4 @@ def torture(options, faults=None):
         },
         "examples": [str(each) for each in result.violations[:10]] + leaks[:3],
     }
+    return run.amend(summary)
