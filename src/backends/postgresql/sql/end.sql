@@ -22,11 +22,12 @@ END LOOP;
 
 -- An altered table stays locked until the commit, which stops the renewal of leases. So the server
 -- ends the transaction if the installer pauses, or if a migration tool continues with slow work.
+-- Only PostgreSQL 17 and later can limit the sum of many short statements.
 IF EXISTS (SELECT FROM pg_locks WHERE pid = pg_backend_pid() AND relation = ANY (existing_objects)
              AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock',
                           'AccessExclusiveLock')) THEN
-  PERFORM set_config('idle_in_transaction_session_timeout', @UPGRADE_COMMIT_TIMEOUT@, true),
-    set_config('statement_timeout', @UPGRADE_COMMIT_TIMEOUT@, true);
+  PERFORM set_config(name, @UPGRADE_COMMIT_TIMEOUT@, true) FROM pg_settings
+    WHERE name IN ('idle_in_transaction_session_timeout', 'statement_timeout', 'transaction_timeout');
 END IF;
 
 END $pawl_install$;
