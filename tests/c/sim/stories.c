@@ -478,8 +478,10 @@ static void renewal_skipped(void) {
     hold("a", TRY);
     hold("b", TRY);
     script("renew", 1, skip_first_lease);
+    pass_ms(3800);
+    hold("c", TRY);
     pass_ms(11000);
-    expect("10.0: renew a+b, b renewed; 10.1: renew a, a renewed");
+    expect("10.0: renew a+b, b renewed", "10.1: renew a, a renewed", "13.8: renew c, c renewed");
 }
 
 static void renewal_after_pause(void) {
@@ -1826,7 +1828,7 @@ static const struct story stories[] = {
     {"a rejected renewal loses only its own lock", OWN_LEASES, renewal_of_broken_lock},
     {"a renewal takes along those due within an eighth of the TTL", OWN_LEASES, renewal_batches},
     {"a batch of renewals respects the backend's limit", OWN_LEASES, renewal_batch_limit},
-    {"a skipped renewal is repeated soon, without an event", OWN_LEASES, renewal_skipped},
+    {"a skipped renewal is repeated soon, alone and without an event", OWN_LEASES, renewal_skipped},
     {"a pause makes a renewal late, and a long one loses the lock", OWN_LEASES,
      renewal_after_pause},
     {"a renewal that is read after the deadline does not count", OWN_LEASES,
