@@ -96,7 +96,7 @@ def test_connect_timeout_covers_the_node_that_a_cluster_names():
 
 
 @pytest.mark.slow
-def test_connect_timeout_covers_a_reconnect(service):
+def test_connect_timeout_covers_a_reconnect(service, backend):
     proxy = Proxy(service)
     client = Client(add_parameter(proxy.url, "connect_timeout=120"))
     client.cycle()
@@ -106,7 +106,7 @@ def test_connect_timeout_covers_a_reconnect(service):
 
     with ThreadPoolExecutor() as pool:
         attempt = pool.submit(client.cycle, "other", wait=0)
-        let_pass(7)  # MySQL ends a handshake after 10 s.
+        let_pass(7 if backend == "mysql" else 13)  # MySQL ends a handshake after 10 s.
         proxy.frozen = False
         attempt.result()
 

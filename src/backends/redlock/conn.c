@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #define CONNECT_GRACE_MS 50
+#define REPLY_AFTER_CONNECT_MS 5000
 #define CONNECTING_REPORT_MS 500 /* the core must keep hearing that a connect is in progress */
 
 /* A call completes before its last replies arrive. The next call usually reads them, so the worker
@@ -107,6 +108,10 @@ enum conn_status redlock_process(struct backend_conn *conn, const struct wait_se
         resp_link_process_ready(&conn->nodes[i].link, ready);
         replace_stalled_link(conn, i, now);
     }
+
+    /* The core decides how long a call waits for a slow connect. */
+    if (conn->backend->connect_timeout_ms && awaits_connect(conn, now))
+        fanout_postpone_deadlines(conn, clock_after_ms(now, REPLY_AFTER_CONNECT_MS));
     fanout_run_timers(conn, now);
     return redlock_flush(conn, error);
 }

@@ -264,6 +264,14 @@ static void update_timer(struct fanout *fanout) {
     set_timer(fanout, min_i64(compute_end_ns(fanout), fanout->deadline_ns));
 }
 
+void fanout_postpone_deadlines(struct backend_conn *conn, int64_t until_ns) {
+    list_for_each_safe (fanout, &conn->active.fanouts, link) {
+        if (!fanout->command || fanout->deadline_ns >= until_ns) continue;
+        fanout->deadline_ns = until_ns;
+        update_timer(fanout);
+    }
+}
+
 void fanout_run_timers(struct backend_conn *conn, int64_t now) {
     while (!list_is_empty(&conn->active.fanouts) && conn->next_timer_ns <= now) {
         /* Collect the fanouts first, because their handlers change the list. */

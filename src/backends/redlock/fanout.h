@@ -87,6 +87,9 @@ void fanout_wake(struct fanout *fanout);
 /* Ends the fanouts that are due at `now`. With 0, ends those that wait for nothing. */
 void fanout_run_timers(struct backend_conn *conn, int64_t now);
 
+/* Lets the requests in flight wait at least until `until_ns`. */
+void fanout_postpone_deadlines(struct backend_conn *conn, int64_t until_ns);
+
 static inline node_set fanout_pending(const struct fanout *fanout) {
     return fanout->targets & ~(fanout->replied | fanout->failed);
 }
