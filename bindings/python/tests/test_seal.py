@@ -4,6 +4,9 @@ import asyncio
 import os
 import subprocess
 import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import asyncpg
@@ -80,6 +83,66 @@ def test_each_form_seals_its_stores(locks, form, name, tmp_path):
     file = stores[0] / "file"
     hold(locks, form, name, lambda lock: pawl.fenced_replace(b"new", file, lock), seal=stores)
     assert file.read_bytes() == b"new"
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_each_form_seals_a_store_of_your_own(locks, form, name):
+    def work(lock):
+        assert sealed == lock.grants * 2
+
+    sealed = []
+    stores = [SimpleNamespace(seal=seal) for seal in (sealed.append, suit(locks, sealed.append))]
+    hold(locks, form, name, work, seal=stores)
+    assert len(sealed) == 2
+
+
+def test_a_store_of_your_own_seals_each_name_in_order(locks):
+    sealed = []
+    store = SimpleNamespace(seal=lambda lock: sealed.append(lock.name))
+    finish(locks.acquire(["b", "a"], seal=store))
+    assert sealed == ["a", "b"]
+
+
+@in_event_loop
+async def test_a_blocking_seal_does_not_block_the_event_loop(name):
+    threads = []
+    store = SimpleNamespace(seal=lambda lock: threads.append(threading.current_thread()))
+    async with pawl.AsyncClient("mem:") as locks, locks.lock(name, seal=store):
+        assert threads[0] is not threading.current_thread()
+
+
+def test_a_seal_that_has_not_run_is_refused(locks, name):
+    def generator(lock):
+        yield
+
+    async def forgets_await(lock):
+        return asyncio.sleep(0)
+
+    for seal in generator, forgets_await:
+        with pytest.raises(TypeError):
+            hold(locks, "block", name, never, seal=SimpleNamespace(seal=seal))
+        assert finish(locks.inspect(name)) == []
+
+
+@pytest.mark.parametrize("rebuilds", [False, True])
+def test_a_store_that_passes_the_token_on_is_strict(locks, rebuilds, name, tmp_path):
+    def seal(lock):
+        with ThreadPoolExecutor() as thread:
+            thread.submit(pawl.seal, tmp_path, pawl.Grant(*lock) if rebuilds else lock).result()
+
+    def tie(lock):
+        pawl.seal(tmp_path, grant(name, lock.token))
+
+    store = SimpleNamespace(seal=seal)
+    hold(locks, "block", name, lambda lock: pawl.seal(store, lock), seal=store)
+    with pytest.raises(pawl.StaleToken):
+        hold(locks, "block", name, never, seal=[SimpleNamespace(seal=tie), store])
+
+
+def test_djangos_connection_names_the_form_for_asyncio(installed, name):
+    with Library("django", installed("sqlite")).connect() as db:
+        with pytest.raises(TypeError, match="@sync_to_async"):
+            finish(pawl.seal_async(db, grant(name, 1)))
 
 
 @pytest.mark.parametrize("option", ["slots", "fixed", "ticket"])

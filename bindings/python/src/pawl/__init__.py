@@ -67,6 +67,7 @@ from ._types import (
     OnLost,
     Outcome,
     Password,
+    Sealable,
 )
 
 __version__ = _native.VERSION.split()[0]
@@ -102,6 +103,7 @@ __all__ = [
     "Overloaded",
     "Password",
     "Refused",
+    "Sealable",
     "Skipped",
     "StaleToken",
     "Store",

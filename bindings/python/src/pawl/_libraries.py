@@ -30,7 +30,10 @@ _DJANGO = (
 class Adapter(NamedTuple):
     """Connects pawl to any client library. Pass it in place of a connection.
 
-        pawl.fence(pawl.Adapter("mysql", cursor.execute, db.commit), lock)
+        pawl.fence(pawl.Adapter("mysql", lambda s: db.cursor().execute(s), db.commit), lock)
+
+    `run` must use the connection of the caller's transaction. So it must not keep a cursor, whose
+    connection a pool can lend to another thread.
 
     Attributes:
         dialect: "postgresql", "mysql", "mariadb", "sqlite" or "redis".
@@ -157,6 +160,11 @@ def _unknown(db: Any, kind: str, advice: str) -> TypeError:
         return TypeError(
             "an engine would use another connection, and leave old objects in your session; pass "
             "the session or connection that reads and writes, as in lock(name, seal=session)"
+        )
+    if is_instance(db, *_DJANGO):
+        return TypeError(
+            "Django's connection cannot be used with asyncio; move the whole locked block into one "
+            "function with @sync_to_async, and use pawl.Client there"
         )
     return TypeError(
         f"{type(db).__module__}.{type(db).__name__} is not {kind} connection or session that pawl "

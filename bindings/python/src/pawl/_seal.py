@@ -1,41 +1,46 @@
 """Seals, which raise a store's fence: the lock option, and the manual call."""
 
+import asyncio
+import inspect
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 from . import _native
-from ._base import SHARED_REFUSAL, BaseLock, grants_of
+from ._base import SHARED_REFUSAL, BaseLock, grants_of, refuse_deferred
 from ._errors import InvalidArgument
 from ._fence import open_blocks, refusals, refusals_of, root_cause
 from ._libraries import Adapter, Link, Store
 from ._scheduler import call, call_async
 from ._steps import invoke, needs_await, roll_back, run_and_commit, run_steps, run_steps_async
-from ._types import UNKNOWN_BACKEND, GrantLike, Grant, LockOptions, Path, absolute_path
+from ._types import UNKNOWN_BACKEND, GrantLike, Grant, LockOptions, Path, Sealable, absolute_path
 
 _PATHS = (str, bytes, os.PathLike)
 _REPEATABLE = 0  # in place of an acquisition's seal ID
 _MAX_ATTEMPTS = 10
 _MYSQL_DEADLOCK = 1213  # has SQLSTATE 40001, which not every driver shows
 
+_sealing: dict[int, Grant] = {}  # by seal ID, the grants that applications' stores are sealing
 
-def seal(db: Store | Path, lock: GrantLike) -> None:
+
+def seal(db: Store | Path | Sealable, lock: GrantLike) -> None:
     """Raise the fence to a token from elsewhere, and commit. For your own lock, use its option.
 
     The store then refuses all earlier holders. Read only afterwards. A SQLAlchemy session loads its
     objects again. Unlike the option, this call can be repeated, so it cannot tell two grants with
-    one token apart.
+    one token apart. If a store of your own passes the option's token on, that seal is strict.
 
     `db` is one store, as for `seal` in `LockOptions`. The errors are those of `fence` and
     `fenced_replace`, except that `InvalidArgument` refuses an open transaction.
     """
-    _seal_store(db, lock, _REPEATABLE)
+    _seal_store(db, lock, _seal_id_of(lock))
 
 
 @needs_await
-async def seal_async(db: Store | Path, lock: GrantLike) -> None:
+async def seal_async(db: Store | Path | Sealable, lock: GrantLike) -> None:
     """Like `seal`, for asyncio."""
-    await _seal_store_async(db, lock, _REPEATABLE)
+    await _seal_store_async(db, lock, _seal_id_of(lock))
 
 
 class Seals:
@@ -45,13 +50,19 @@ class Seals:
         stores: Any = options.pop("seal", None)
         if stores is None:
             stores = ()
-        elif isinstance(stores, (Adapter, *_PATHS)) or not isinstance(stores, Sequence):
+        elif (
+            not isinstance(stores, Sequence)
+            or isinstance(stores, (Adapter, *_PATHS))
+            or _is_own(stores)
+        ):
             stores = (stores,)
         if stores and options.get("shared"):
             raise InvalidArgument(SHARED_REFUSAL)
 
         self._stores = tuple(stores)
-        self._databases = [store for store in stores if not isinstance(store, _PATHS)]
+        self._databases = [
+            store for store in stores if not (_is_own(store) or isinstance(store, _PATHS))
+        ]
         self._must_reconnect = must_reconnect
 
     def __bool__(self) -> bool:
@@ -97,18 +108,66 @@ class Seals:
             await run_steps_async(roll_back, db)
 
 
+def _is_own(store: Any) -> bool:
+    return callable(getattr(store, "seal", None))
+
+
+@contextmanager
+def _delegating(grant: Grant, seal_id: int) -> Iterator[None]:
+    """Keep the option's seal strict if the application's store passes the token on to `seal`."""
+    if seal_id == _REPEATABLE or seal_id in _sealing:
+        yield
+        return
+    _sealing[seal_id] = grant
+    try:
+        yield
+    finally:
+        del _sealing[seal_id]
+
+
+def _seal_id_of(lock: GrantLike) -> int:
+    """Return the ID for a manual seal. A store may rebuild a grant, or pass it to another thread.
+
+    So while the option seals a token, every seal of that token is strict. A chance match could only
+    refuse a repeated seal.
+    """
+    sealing = _sealing.copy()
+    for seal_id, grant in sealing.items():
+        if grant is lock:
+            return seal_id
+    tokens = {grant.token for grant in sealing.values()}
+    is_delegated = any(grant.token in tokens for grant in grants_of(lock))
+    return _native.new_seal_id() if is_delegated else _REPEATABLE
+
+
 def _seal_store(store: Any, lock: GrantLike, seal_id: int) -> None:
-    if isinstance(store, _PATHS):
+    if _is_own(store):
+        for grant in grants_of(lock):
+            with _delegating(grant, seal_id):
+                refuse_deferred(store.seal(grant))
+    elif isinstance(store, _PATHS):
         call(_seal_directory, absolute_path(store), grants_of(lock), seal_id)
     else:
         run_steps(_seal_database, store, grants_of(lock), seal_id)
 
 
 async def _seal_store_async(store: Any, lock: GrantLike, seal_id: int) -> None:
-    if isinstance(store, _PATHS):
+    if _is_own(store):
+        for grant in grants_of(lock):
+            with _delegating(grant, seal_id):
+                await _seal_own_async(store, grant)
+    elif isinstance(store, _PATHS):
         await call_async(_seal_directory, absolute_path(store), grants_of(lock), seal_id)
     else:
         await run_steps_async(_seal_database, store, grants_of(lock), seal_id)
+
+
+async def _seal_own_async(store: Any, grant: Grant) -> None:
+    if inspect.iscoroutinefunction(store.seal):
+        result = store.seal(grant)
+    else:
+        result = await asyncio.to_thread(store.seal, grant)
+    refuse_deferred(await result if inspect.isawaitable(result) else result)
 
 
 def _seal_directory(directory: bytes, grants: list[Grant], seal_id: int) -> None:
