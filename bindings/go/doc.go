@@ -7,8 +7,8 @@
 // the function's context and logs a warning with [log/slog].
 //
 // A lock alone cannot stop a paused holder from writing after it has lost the lock. Name the
-// store with the option [Seal], and read afterwards. Then fence each write, with [DB.Fence] in a SQL
-// database, [Redis.Eval] in Redis, or [Files.Replace] in a directory.
+// store with the option [Seal], and read from it afterwards. Then fence each write, with [DB.Fence]
+// in a SQL database, [Redis.Eval] in Redis, or [Files.Replace] in a directory.
 //
 // Locks and the fences of files need cgo, on Linux or macOS. In any other build, [Open] is undefined,
 // and the fence of a database still works with a [Grant].

@@ -20,8 +20,9 @@ type Store interface {
 var errShared = newError(ErrInvalid,
 	"a shared lock cannot seal or fence, because its holders would refuse each other; remove Shared")
 
-// Seal raises the lock's fence in each store before the caller gets the lock. Read afterwards, and
-// fence each write. Of two grants with one token, only one passes, so name each database once.
+// Seal raises the lock's fence in each store before the caller gets the lock. Read from the
+// store afterwards, and fence each write. Of two grants with one token, only one passes, so name
+// each database once.
 // [Client.Once] seals only if its job is due. A [Shared] lock and a transaction are refused.
 //
 // A seal waits for the open transactions of earlier holders. The context limits that, but [Wait] does

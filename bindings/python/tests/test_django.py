@@ -30,9 +30,10 @@ class Order(models.Model):
 
 TESTS = """
 import pawl
+from asgiref.sync import sync_to_async
 from django.core.management import call_command
 from django.db import connection, transaction
-from django.test import TestCase, TransactionTestCase
+from django.test import RequestFactory, TestCase, TransactionTestCase
 from . import views
 from .models import Order
 
@@ -40,6 +41,10 @@ class Cases:
     def test_the_view_writes(self):
         self.assertEqual(self.client.post("/", {"item": "tea"}).status_code, 201)
         self.assertEqual(Order.objects.count(), 1)
+
+    async def test_an_async_view_calls_the_locked_block(self):
+        await sync_to_async(views.order)(RequestFactory().post("/", {"item": "tea"}))
+        self.assertEqual(await Order.objects.acount(), 1)
 
     def test_an_atomic_request_is_refused(self):
         with self.assertRaisesRegex(pawl.InvalidArgument, "non_atomic_requests"):
@@ -108,4 +113,4 @@ def test_the_readme_works_under_the_test_runner(tmp_path):
     manage("makemigrations", "shop")
 
     write("shop/migrations/0002_fence.py", files["shop/migrations/0002_fence.py"])
-    assert "Ran 12 tests" in manage("test", "shop")
+    assert "Ran 14 tests" in manage("test", "shop")

@@ -18,3 +18,4 @@ _spec = importlib.util.spec_from_file_location(
 )
 pawl = sys.modules["pawl"] = importlib.util.module_from_spec(_spec)
 _spec.loader.exec_module(pawl)
+importlib.import_module("pawl.testing")

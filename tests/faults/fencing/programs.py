@@ -99,11 +99,13 @@ def generate(seed):
 
 def target_of(store):
     """Returns what the option `seal` takes."""
+    if isinstance(store, stores.Recipe):
+        return store.recipe
     return getattr(store, "db", None) or getattr(store, "redis", None) or store.server
 
 
 class Holder:
-    """An impossible step returns False. Redis and files check and commit within a write."""
+    """An impossible step returns False. A store without SQL checks and commits within a write."""
 
     def __init__(self, store, pool, account, tokens):
         self.store, self.pool, self.account, self.tokens = store, pool, account, tokens
@@ -246,6 +248,7 @@ def violations(kind, holder, level, seeds, counts):
                 stack.callback(client.db.close)
 
         for seed, account in zip(seeds, accounts):
+            patient.forget_data()
             order, program = generate(seed)
             counts[order] += 1
             tokens = iter([*TOKENS[order], 9])
@@ -257,6 +260,8 @@ def violations(kind, holder, level, seeds, counts):
 def check(kind):
     first = int(os.environ.get("PAWL_TEST_SEED", 0))
     count = PROGRAMS // 50 if kind is stores.MySQL else PROGRAMS  # MySQL waits for at least 1 s
+    if issubclass(kind, stores.Recipe):
+        count //= 5  # these clients and servers are much slower
     for level in levels(kind):
         counts = collections.Counter(programs=count)
         found = list(violations(kind, Holder, level, range(first, first + count), counts))
@@ -267,8 +272,13 @@ def check(kind):
 
 def check_mistakes(kind):
     level = next(iter(levels(kind)))
-    for holder in SealIsNotStrict, CheckRaisesTheFence:
+    mistakes = [(kind, SealIsNotStrict), (kind, CheckRaisesTheFence)]
+    if issubclass(kind, stores.Recipe):
+        edits = {"LaxSeal": kind.lax_seal, "LaxWrite": kind.lax_write}
+        mistakes = [(type(name, (kind,), {"edit": edits[name]}), Holder) for name in edits]
+
+    for broken, holder in mistakes:
         with contextlib.closing(
-            violations(kind, holder, level, range(3000), collections.Counter())
+            violations(broken, holder, level, range(3000), collections.Counter())
         ) as found:
-            print(f"# {kind.__name__}, {holder.__name__}: {next(found)}")
+            print(f"# {broken.__name__}, {holder.__name__}: {next(found)}")

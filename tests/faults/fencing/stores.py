@@ -5,13 +5,14 @@ for a write, or (ACCOUNT, None) for a delete. Blocks that contain an example of 
 change in its place. `pause` is called as late as possible before the change takes effect.
 
 A client seals before its first write with a grant, and not again. So it is the check that must
-refuse an old holder's later write. Tests reuse grants, so these seals are repeatable. programs.py
-tests strict ones.
+refuse an old holder's later write. Tests reuse grants, so the binding's seals are repeatable here.
+programs.py tests strict ones.
 
 A naive instance differs in one detail, which lets a write that is in flight pass a seal.
 """
 
 import base64
+import concurrent.futures
 import contextlib
 import functools
 import http.client
@@ -21,10 +22,11 @@ import re
 import sqlite3
 import threading
 import types
-import uuid
 from pathlib import Path
+from unittest import mock
 
 from harness import process, servers
+from harness.proxy import Proxy
 
 from . import downloads
 from .binding import pawl
@@ -83,15 +85,14 @@ class Store:
         exec(self.code(), names)
         return names
 
-    def bind(self, client):
-        """Returns the block's function `fenced` for a client."""
-        return functools.partial(self.define()["fenced"], client)
-
     def connect(self):
         pass
 
     def install(self):
         pass
+
+    def forget_data(self):
+        """Removes the data of earlier tests, if it slows the store down."""
 
 
 # --- SQL ---
@@ -428,43 +429,85 @@ class Files(OneRequest):
         return json.loads(file.read_text()) if file.exists() else None
 
 
-class Etcd(OneRequest):
+# --- the classes of "Other stores" ---
+
+
+class Recipe(Store):
+    """The attribute `recipe` is an instance of the block's class."""
+
+    edit = None  # (OLD, NEW): breaks the block, whether or not the instance is naive
+    lax_seal = lax_write = None  # the edits that accept an equal token, and an unsealed one
+
+    def code(self):
+        return replace(super().code(), *self.edit) if self.edit else super().code()
+
+    def fenced(self, grant, change):
+        if self.must_seal(grant, change):
+            self.recipe.seal(grant)
+        if change:
+            self.write(grant, change)
+
+    def check(self, grant):
+        self.fenced(grant, (0, None))  # a seal cannot be repeated
+
+    def losing_replies(self, is_lost):
+        """Returns a client whose connection breaks in place of a reply, if is_lost() is true."""
+        proxy = Proxy(self.server.port)
+        proxy.replies.rewrite = lambda data: b"" if is_lost() else data
+        server = types.SimpleNamespace(port=proxy.ports[0])
+        return type("Proxied", (type(self),), {"server": server})()
+
+
+class Etcd(Recipe, OneRequest):
     heading = "etcd"
     start = servers.Etcd
+    lax_seal = ("lock.token - 1", "lock.token")
+    lax_write = (
+        'fence | {"target": "VALUE", "result": "EQUAL"} for fence in fences',
+        'self._fence(lock.name, lock.token + 1) | {"target": "VALUE", "result": "LESS"}',
+    )
 
     def connect(self):
         import etcd3gw
 
         self.etcd = etcd3gw.Etcd3Client("127.0.0.1", self.server.port, api_path="/v3/")
         self.etcd.session.trust_env = False
-        self.function = self.bind(self.etcd)
+        self.recipe = self.define()["EtcdStore"](self.etcd)
 
     @staticmethod
-    def write(change):
+    def request(change):
         key, value = (base64.b64encode(json.dumps(part).encode()).decode() for part in change)
         return {"request_put": {"key": key, "value": value}}
 
-    def fenced(self, grant, change):
-        self.function(grant, *([self.write(change)] if change else []))
+    def write(self, grant, change):
+        self.recipe.write(grant, self.request(change))
 
     def unfenced(self, grant, change):
-        self.etcd.transaction({"success": [self.write(change)]})
+        self.etcd.transaction({"success": [self.request(change)]})
 
     def read(self, grant, account):
         return json.loads((self.etcd.get(str(account)) or ["null"])[0])
 
 
-class Cassandra(OneRequest):
+class Cassandra(Recipe, OneRequest):
     heading = "Cassandra"
     start = downloads.Cassandra
+    lax_seal = ("IF fence < %s", "IF fence <= %s")
+    lax_write = ("IF fence = %s", "IF fence <= %s")
 
     @staticmethod
     @functools.cache
     def open_session(port):
-        from cassandra import ConsistencyLevel
         from cassandra.cluster import EXEC_PROFILE_DEFAULT, Cluster, ExecutionProfile
+        from cassandra.policies import RoundRobinPolicy
 
-        profile = ExecutionProfile(consistency_level=ConsistencyLevel.QUORUM, request_timeout=600)
+        class TwoNodes(RoundRobinPolicy):
+            """Offers the only node twice, so that the driver can repeat a statement."""
+
+            def make_query_plan(self, *arguments):
+                return list(super().make_query_plan(*arguments)) * 2
+
+        profile = ExecutionProfile(load_balancing_policy=TwoNodes(), request_timeout=600)
         return Cluster(
             ["127.0.0.1"],
             port,
@@ -475,7 +518,33 @@ class Cassandra(OneRequest):
 
     def connect(self):
         self.session = self.open_session(self.server.port)
-        self.function = self.bind(self.session)
+        self.recipe = self.define()["CassandraStore"](self.session)
+
+    def losing_replies(self, is_lost):
+        """Replaces the reply in the driver, because a proxy would disconnect both of TwoNodes."""
+        from cassandra.cluster import ResponseFuture
+        from cassandra.connection import ConnectionShutdown
+
+        receive, client = ResponseFuture._set_result, type(self)()
+        threads = concurrent.futures.ThreadPoolExecutor()  # is_lost needs the driver's own thread
+
+        def deliver(future, host, connection, pool, reply):
+            reply = ConnectionShutdown("lost") if is_lost() else reply
+            receive(future, host, connection, pool, reply)
+
+        def intercept(future, *arguments):
+            if getattr(future.query, "is_unreliable", False):
+                threads.submit(deliver, future, *arguments)
+            else:
+                receive(future, *arguments)
+
+        def execute(statement, values):
+            statement.is_unreliable = True
+            with mock.patch.object(ResponseFuture, "_set_result", intercept):
+                return self.session.execute(statement, values)
+
+        client.recipe.session = types.SimpleNamespace(execute=execute)
+        return client
 
     def install(self):
         self.session.execute(
@@ -495,8 +564,8 @@ class Cassandra(OneRequest):
             *change,
         ]
 
-    def fenced(self, grant, change):
-        self.function(grant, *(self.statement(grant, change) if change else ()))
+    def write(self, grant, change):
+        self.recipe.write(grant, *self.statement(grant, change))
 
     def unfenced(self, grant, change):
         self.session.execute(*self.statement(grant, change))
@@ -513,12 +582,14 @@ class Cassandra(OneRequest):
         return row and row.balance
 
 
-class DynamoDB(OneRequest):
+class DynamoDB(Recipe, OneRequest):
     """moto runs in this process. Its transactions are not atomic, so calls take turns."""
 
     heading = "DynamoDB"
     start = downloads.install_clients
-    turn = threading.Lock()
+    turn = threading.RLock()
+    lax_seal = ("fence < :token", "fence <= :token")
+    lax_write = ('grant, "fence = :token"', 'grant, "fence <= :token"')
 
     @staticmethod
     @functools.cache
@@ -533,7 +604,18 @@ class DynamoDB(OneRequest):
 
     def connect(self):
         self.dynamodb = self.emulate()
-        self.function = self.bind(self.dynamodb)
+        self.recipe = self.define()["DynamoStore"](region_name="us-east-1")
+
+    def losing_replies(self, is_lost):
+        from botocore.exceptions import ConnectionClosedError
+
+        def after_moto(request, **_):
+            if is_lost():
+                raise ConnectionClosedError(endpoint_url=request.url)
+
+        client = type(self)()
+        client.recipe.client.meta.events.register_last("before-send", after_moto)
+        return client
 
     def install(self):
         for table, key, kind in ("pawl_fence", "name", "S"), ("accounts", "id", "N"):
@@ -544,10 +626,13 @@ class DynamoDB(OneRequest):
                 AttributeDefinitions=[{"AttributeName": key, "AttributeType": kind}],
             )
 
+    def forget_data(self):
+        for table in "pawl_fence", "accounts":  # moto copies them for each transaction
+            self.dynamodb.delete_table(TableName=table)
+        self.install()
+
     @staticmethod
     def writes(change):
-        if not change:
-            return []
         account, balance = change
         key = {"id": {"N": str(account)}}
         if balance is None:
@@ -556,7 +641,10 @@ class DynamoDB(OneRequest):
 
     def fenced(self, grant, change):
         with self.turn:
-            self.function(grant, *self.writes(change))
+            super().fenced(grant, change)
+
+    def write(self, grant, change):
+        self.recipe.write(grant, *self.writes(change))
 
     def unfenced(self, grant, change):
         with self.turn:
@@ -564,29 +652,38 @@ class DynamoDB(OneRequest):
 
     def read(self, grant, account):
         with self.turn:
-            reply = self.dynamodb.get_item(
-                TableName="accounts", Key={"id": {"N": str(account)}}, ConsistentRead=True
-            )
+            get = {"TableName": "accounts", "Key": {"id": {"N": str(account)}}}
+            (reply,) = self.dynamodb.transact_get_items(TransactItems=[{"Get": get}])["Responses"]
         return int(reply["Item"]["balance"]["N"]) if "Item" in reply else None
 
 
-# --- stores that retry after a conflict ---
+class PausingRecipe(Recipe):
+    """A write can pause after its check, and then calls the attribute `pause`."""
+
+    def pause(self):
+        pass
+
+    def run(self, grant, change, pause):
+        with mock.patch.object(self, "pause", pause):
+            self.fenced(grant, change)
 
 
-class MongoDB(Store):
+class MongoDB(PausingRecipe):
     heading = "MongoDB"
     start = downloads.MongoDB
-    mistake = (', "$inc": {"uses": 1}', "")
+    mistake = ('{"$inc": {"uses": 1}}', '{"$max": {"token": 0}}')
+    lax_seal = (">= lock.token", "> lock.token")
+    lax_write = (' or fence["token"] < grant.token', "")
 
     def connect(self):
         import pymongo
 
         self.db = pymongo.MongoClient("127.0.0.1", self.server.port, directConnection=True).test
-        self.fenced = self.bind(self.db)
+        self.recipe = self.define()["MongoStore"](self.db)
 
-    def run(self, grant, change, pause):
+    def write(self, grant, change):
         def work(session):
-            pause()
+            self.pause()
             account, balance = change
             if balance is None:
                 self.db.accounts.delete_one({"_id": account}, session=session)
@@ -595,19 +692,25 @@ class MongoDB(Store):
                     {"_id": account}, {"balance": balance}, upsert=True, session=session
                 )
 
-        self.fenced(grant, *([work] if change else []))
+        self.recipe.write(grant, work)
 
     def read(self, grant, account):
         return (self.db.accounts.find_one(account) or {}).get("balance")
 
 
-class S3(Store):
+class S3(PausingRecipe):
     heading = "S3"
     start = downloads.MinIO
-    mistake = (", **condition", "")
+    mistake = (', **index["condition"]', "")
+    lax_seal = ('))["token"] < lock.token', '))["token"] <= lock.token')
+    lax_write = ('if index["token"] < lock.token', "if False")
 
     def connect(self):
         import boto3
+
+        def before_put(params, **_):
+            if params["Key"].startswith("index/"):
+                self.pause()
 
         self.s3 = boto3.client(
             "s3",
@@ -616,29 +719,31 @@ class S3(Store):
             aws_access_key_id="test",
             aws_secret_access_key="testtest",
         )
-        self.fenced = self.bind(self.s3)
+        self.s3.meta.events.register("before-parameter-build.s3.PutObject", before_put)
+        self.recipe = self.define()["S3Store"](self.s3, "reports")
+
+    def losing_replies(self, is_lost):
+        """A proxy would also see "100 Continue", during which MinIO blocks other requests."""
+        from botocore.exceptions import ConnectionClosedError
+        from botocore.httpsession import URLLib3Session
+
+        def send(request, **_):
+            reply = URLLib3Session().send(request)
+            if is_lost():
+                raise ConnectionClosedError(endpoint_url=request.url)
+            return reply
+
+        client = type(self)()
+        client.s3.meta.events.register("before-send", send)
+        return client
 
     def install(self):
         self.s3.create_bucket(Bucket="reports")
 
-    def run(self, grant, change, pause):
-        changes = {}
-        if change:
-            account, balance = change
-            key = None if balance is None else f"objects/{uuid.uuid4()}"
-            if key:
-                self.s3.put_object(Bucket="reports", Key=key, Body=str(balance))
-            changes = {str(account): key}
-
-        self.s3.meta.events.register(
-            "before-call.s3.PutObject", lambda **_: pause() and None, "pause"
-        )
-        try:
-            self.fenced(grant, changes)
-        finally:
-            self.s3.meta.events.unregister("before-call.s3.PutObject", unique_id="pause")
+    def write(self, grant, change):
+        account, balance = change
+        self.recipe.write(grant, {str(account): None if balance is None else str(balance)})
 
     def read(self, grant, account):
-        index = json.load(self.s3.get_object(Bucket="reports", Key=f"index/{grant.name}")["Body"])
-        key = index["keys"].get(str(account))
+        key = self.recipe.index(grant.name)["keys"].get(str(account))
         return key and int(self.s3.get_object(Bucket="reports", Key=key)["Body"].read())

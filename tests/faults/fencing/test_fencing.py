@@ -28,6 +28,7 @@ STATEMENTS = *MYSQL, stores.SQLite
 SQL = *STATEMENTS, stores.PostgreSQL
 PLAIN = stores.PlainPostgreSQL, stores.PlainMariaDB, stores.PlainMySQL, stores.PlainRedis
 REDIS = stores.Redis, stores.RedisCluster
+RECIPES = stores.Etcd, stores.MongoDB, stores.Cassandra, stores.DynamoDB, stores.S3
 DOWNLOADED = (
     stores.MySQL,
     stores.PlainMySQL,
@@ -304,7 +305,7 @@ def test_runs_the_example_unchanged(a, b):
 
 
 # Guarantees: fence-19
-@on(*SQL, *REDIS, *PLAIN, stores.Serializable, stores.Files)
+@on(*SQL, *REDIS, *PLAIN, *RECIPES, stores.Serializable, stores.Files)
 def test_refuses_a_token_that_has_not_sealed(a, b):
     old, new, account = two_holders()
     b.sealed.add((new.name, new.token))  # so that the client omits the seal
@@ -315,7 +316,7 @@ def test_refuses_a_token_that_has_not_sealed(a, b):
     assert b.read(new, account) == 2
 
 
-@on(*PLAIN)
+@on(*PLAIN, *RECIPES)
 def test_the_printed_seal_is_strict(a, b):
     grant = two_holders()[0]
     assert accepts(a, grant)
@@ -379,6 +380,23 @@ def test_an_example_creates_what_it_needs(kind, address, test_address, directory
     store = names.get("db") or names.get("redis") or names["directory"]
     with raises(pawl.StaleToken):
         pawl.seal(store, grant_of("bank", 1))
+
+
+@on(stores.SQLite)
+def test_the_opening_job_keeps_the_newer_price(a, b):
+    names = {"pawl": pawl, "locks": locks}
+    exec(blocks("Fence your data", "python")[1], names)
+    with a.db:
+        a.query("CREATE TABLE prices AS SELECT 'tea' AS item, 1 AS cents")
+
+    def lose_the_lock(item):
+        pawl.testing.lose(locks, "prices")
+        threads().submit(names["update_prices"], b.db, lambda item: 3).result(HANG_S)
+        return 2
+
+    with raises(pawl.StaleToken):
+        names["update_prices"](a.db, lose_the_lock)
+    assert b.query("SELECT cents FROM prices") == [(3,)]
 
 
 @on(stores.SQLite)
@@ -480,6 +498,161 @@ def test_seals_a_read_that_ends_in_an_error(a, b):
     old, new, account = two_holders()
     assert b.request(new, "GET", account) == 404
     assert not accepts(a, old, (account, 1))
+
+
+# --- the classes of "Other stores" ---
+
+
+@on(stores.Etcd, stores.MongoDB, stores.DynamoDB)
+@pytest.mark.parametrize("taken", [0, 1])
+def test_a_write_checks_each_name_of_a_lock(a, b, taken):
+    account = next(numbers)
+    with locks.lock([f"first{account}", f"second{account}"], seal=a.recipe) as lock:
+        a.write(lock, (account, 1))
+    assert accepts(b, acquire_and_release(lock.grants[taken].name))
+    with raises(pawl.StaleToken):
+        a.write(lock, (account, 2))
+    assert b.read(None, account) == 1
+
+
+def losing_one_reply(store, is_due, meanwhile):
+    """Returns a client that loses the first reply for which is_due(), and a list that shows it."""
+    lost = []
+
+    def is_lost():
+        if lost or not is_due():
+            return False
+        lost.append(meanwhile())
+        return True
+
+    return store.losing_replies(is_lost), lost
+
+
+@on(*RECIPES)
+@pytest.mark.parametrize("rival_is_first", [False, True])
+def test_a_lost_reply_lets_no_tie_pass(a, b, rival_is_first):
+    def seal(client):
+        with contextlib.suppress(Exception):
+            client.recipe.seal(grant)
+            passed.append(client)
+
+    for position in itertools.count():
+        grant, passed, replies = two_holders()[0], [], itertools.count()
+        if rival_is_first:
+            b.recipe.seal(grant)
+            passed.append(b)
+        client, lost = losing_one_reply(a, lambda: next(replies) == position, lambda: seal(b))
+        seal(client)
+        assert len(passed) <= 1
+        if not lost:
+            break
+    assert position > 0 and passed == [b if rival_is_first else client]
+
+
+@on(*RECIPES)
+@pytest.mark.parametrize("meanwhile", ["a later write", "a seal"])
+def test_a_write_whose_reply_was_lost_is_neither_repeated_nor_refused(a, b, meanwhile):
+    old, new, account = two_holders()
+    assert accepts(a, old, (account, 1))
+
+    client, lost = losing_one_reply(
+        a,
+        lambda: b.read(old, account) == 2,
+        lambda: accepts(b, new) if meanwhile == "a seal" else accepts(a, old, (account, 3)),
+    )
+    error = threads().submit(client.write, old, (account, 2)).exception(HANG_S)
+    assert lost == [True]
+    assert not isinstance(error, pawl.Error)  # that would say that nothing was written
+    assert b.read(old, account) == (2 if meanwhile == "a seal" else 3)
+
+
+def objects_of(store, name):
+    reply = store.s3.list_objects_v2(Bucket="reports", Prefix=f"objects/{name}/")
+    return {item["Key"] for item in reply.get("Contents", [])}
+
+
+@on(stores.S3)
+def test_the_example_for_s3_cleans_only_its_own_objects(a, b):
+    neighbour = acquire_and_release("bank/east")
+    assert accepts(b, neighbour, (7, 1))
+    for _ in range(2):
+        names = a.define(s3=a.s3, locks=locks)
+        exec(blocks("S3", "python")[1], names)
+        assert names["report"]["Body"].read() == b"<h1>Report</h1>"
+    assert len(objects_of(a, "bank")) == 1
+    assert b.read(neighbour, 7) == 1
+
+
+class Stepper:
+    """Runs work on S3 in a thread, which stops before each request."""
+
+    def __init__(self, store, work):
+        self.permits, self.stops = threading.Semaphore(0), threading.Semaphore(0)
+        self.is_done = False
+        self.future = threads().submit(self.run, store.s3.meta.events, work)
+        assert self.stops.acquire(timeout=HANG_S)
+
+    def run(self, events, work):
+        events.register("before-call.s3", self.stop)
+        try:
+            with contextlib.suppress(pawl.Refused):
+                work()
+        finally:
+            events.unregister("before-call.s3", self.stop)
+            self.is_done = True
+            self.stops.release()
+
+    def stop(self, **_):
+        self.stops.release()
+        assert self.permits.acquire(timeout=HANG_S)
+
+    def advance(self, requests=100):
+        for _ in range(requests):
+            if not self.is_done:
+                self.permits.release()
+                assert self.stops.acquire(timeout=HANG_S)
+        if self.is_done:
+            self.future.result(HANG_S)
+
+
+@on(stores.S3)
+@pytest.mark.parametrize("rival", ["the next holder", "the same holder"])
+def test_a_cleanup_deletes_no_published_object(a, b, rival):
+    def interleave(cleaner_requests, rival_requests):
+        """Each side sends that many requests. Then the cleaner finishes, and then the rival."""
+        old, new, account = two_holders()
+        for balance in 1, 2:
+            assert accepts(a, old, (account, balance))
+        b.sealed.add((old.name, old.token))
+        grant = new if rival == "the next holder" else old
+        published = [2]
+
+        def publish():
+            b.fenced(grant, (account, 3))
+            published.append(3)
+            b.recipe.clean(grant)
+
+        cleaner, publisher = Stepper(a, lambda: a.recipe.clean(old)), Stepper(b, publish)
+        cleaner.advance(cleaner_requests)
+        publisher.advance(rival_requests)
+        done = cleaner.is_done, publisher.is_done
+        cleaner.advance()
+        publisher.advance()
+
+        assert b.read(grant, account) == published[-1]
+        assert grant is old or published[-1] == 3
+        b.recipe.clean(grant)
+        assert objects_of(b, old.name) == set(b.recipe.index(old.name)["keys"].values())
+        return done
+
+    for cleaner_requests in itertools.count():
+        for rival_requests in itertools.count():
+            cleaner_is_done, rival_is_done = interleave(cleaner_requests, rival_requests)
+            if rival_is_done:
+                break
+        if cleaner_is_done:
+            break
+    assert cleaner_requests == 4  # the list, the index twice, and a deletion
 
 
 # --- libpawl's statements for MySQL, MariaDB and SQLite ---
@@ -720,6 +893,18 @@ def test_loses_no_update_in_generated_programs(a, b):
 # Guarantees: fence-2
 @on(stores.PostgreSQL, stores.MariaDB, stores.SQLite, stores.Redis, stores.Files, slow=True)
 def test_generated_programs_find_the_mistakes(a, b):
+    programs.check_mistakes(type(a))
+
+
+@pytest.mark.full
+@on(*RECIPES)
+def test_a_recipe_loses_no_update_in_generated_programs(a, b):
+    programs.check(type(a))
+
+
+@pytest.mark.full
+@on(*RECIPES)
+def test_generated_programs_find_a_broken_recipe(a, b):
     programs.check_mistakes(type(a))
 
 

@@ -19,9 +19,9 @@ import java.util.StringJoiner;
 /**
  * Fences for data in a directory, or in the application's own SQL database or Redis server.
  *
- * <p>Name the store when you lock, read afterwards, and fence each transaction that writes. A fence
- * is the highest token of one lock that has sealed a store, and only that token passes it. A later
- * holder's seal waits until a fenced transaction has ended.
+ * <p>Name the store when you lock, read from it afterwards, and fence each transaction that writes.
+ * A fence is the highest token of one lock that has sealed a store, and only that token passes it.
+ * A later holder's seal waits until a fenced transaction has ended.
  *
  * <pre>{@code
  * locks.runWithLock("account:7", new LockOptions().withSeal(Store.of(db)), lock -> {

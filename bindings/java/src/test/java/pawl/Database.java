@@ -6,8 +6,11 @@ import static pawl.Services.*;
 import com.zaxxer.hikari.HikariDataSource;
 import java.net.URI;
 import java.sql.SQLException;
+import java.util.Collections;
 import java.util.List;
 import java.util.UUID;
+import java.util.concurrent.Callable;
+import java.util.concurrent.Executors;
 
 /** A database with a counter and without pawl's objects, and the cases for every SQL library. */
 final class Database implements AutoCloseable {
@@ -31,6 +34,10 @@ final class Database implements AutoCloseable {
 
     /** Fences each lock, adds 1 to the first counter, and commits. */
     void increment(List<Grant> locks) throws Exception;
+
+    default boolean isThreadSafe() {
+      return true;
+    }
   }
 
   Database(String dialect) throws SQLException {
@@ -130,7 +137,26 @@ final class Database implements AutoCloseable {
     var unfenced = assertThrows(Exception.class, () -> library.increment(List.of()));
     assertThrows(BadTokenException.class, () -> Fences.throwIfRefused(unfenced));
     assertEquals(4, total());
+    if (library.isThreadSafe()) checkThreads(library, newer);
     checkRetries(library);
+  }
+
+  /** The protected table refuses a write whose check ran in the other thread's transaction. */
+  private void checkThreads(Library library, Grant lock) throws Exception {
+    int before = total();
+    Callable<Void> increment =
+        () -> {
+          library.increment(List.of(lock));
+          return null;
+        };
+
+    var threads = Executors.newFixedThreadPool(2);
+    try {
+      for (var result : threads.invokeAll(Collections.nCopies(10, increment))) result.get();
+    } finally {
+      threads.shutdown();
+    }
+    assertTrue(total() > before); // a fence does not order the transactions of one holder
   }
 
   /** The first seal uses up its retries, and the second succeeds on its third attempt. */

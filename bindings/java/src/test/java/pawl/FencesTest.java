@@ -59,6 +59,10 @@ class FencesTest {
               Fences.install(db);
             }
 
+            public boolean isThreadSafe() {
+              return false; // it has one connection
+            }
+
             public void seal(Grant lock) throws SQLException {
               Store.of(db).seal(lock);
             }
