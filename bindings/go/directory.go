@@ -6,8 +6,10 @@ package pawl
 import "C"
 
 import (
+	"bytes"
 	"context"
 	"io"
+	"strings"
 	"sync/atomic"
 	"unsafe"
 )
@@ -20,6 +22,9 @@ var directoryThreads = make(threadLimit, 16)
 //
 // Replace reads content in parts, until io.EOF. If a read fails or ctx ends before that, the file is
 // unchanged. If ctx ends later, the file may still be replaced. The context cannot interrupt a read.
+//
+// A reader that yields no bytes is refused with [ErrInvalid], because it may have been read before.
+// For an empty file, pass bytes.NewReader(nil) or strings.NewReader("").
 func (f Files) Replace(ctx context.Context, lock GrantSource, content io.Reader, path string) error {
 	if len(grantsOf(lock)) > 1 {
 		return newError(ErrInvalid, "one lock name protects a file; pass one of the lock's Grants")
@@ -61,12 +66,30 @@ func (f Files) replace(ctx context.Context, grant Grant, content io.Reader, path
 	})
 }
 
+// isExplicitlyEmpty tells empty bytes from bytes that have been read. Size ignores the position.
+func isExplicitlyEmpty(content io.Reader) bool {
+	switch content := content.(type) {
+	case *bytes.Reader:
+		return content.Size() == 0
+	case *strings.Reader:
+		return content.Size() == 0
+	}
+	return false
+}
+
 func fillDraft(ctx context.Context, draft *C.pawl_draft, content io.Reader) error {
+	hasContent := isExplicitlyEmpty(content)
 	buffer := make([]byte, 64<<10)
 	for ctx.Err() == nil {
 		size, readErr := content.Read(buffer)
 		if readErr != nil && readErr != io.EOF {
 			return readErr
+		}
+
+		hasContent = hasContent || size > 0
+		if readErr == io.EOF && !hasContent {
+			return newError(ErrInvalid, "the reader yields no bytes, perhaps because it has been read; "+
+				"open it again or call Seek, and for an empty file, pass bytes.NewReader(nil)")
 		}
 
 		part := buffer[:size]

@@ -272,6 +272,9 @@ EOF
 
     run -121 pawl fence write bank/balance -- pawl fence exec bank --token 8 -- echo overtaken
     assert_only_balance oldnew
+
+    pawl fence write bank/balance --token 8 -- true
+    assert_only_balance ''
 }
 
 @test "write forwards a signal, and publishes nothing even if the command then succeeds" {

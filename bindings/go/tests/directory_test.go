@@ -38,8 +38,14 @@ func TestOnlyACompleteStreamReplacesAFile(t *testing.T) {
 	files, file := pawl.Files{Writer: "ana"}, directory+"/file"
 	memClient := open(t, serviceURL(t, "mem"))
 	lock := must(memClient.Lock(ctx, "a", pawl.Seal(files.Directory(directory))))
+	for _, empty := range []io.Reader{bytes.NewReader(nil), strings.NewReader("")} {
+		expect(t, files.Replace(ctx, lock, empty, file), nil)
+		equal(t, must(os.Stat(file)).Size(), 0)
+	}
+
 	old := bytes.Repeat([]byte("old\x00."), 50000)
-	expect(t, files.Replace(ctx, lock, iotest.DataErrReader(bytes.NewReader(old)), file), nil)
+	source := bytes.NewReader(old)
+	expect(t, files.Replace(ctx, lock, iotest.DataErrReader(source), file), nil)
 	descriptors := len(must(os.ReadDir("/dev/fd")))
 
 	failing := io.MultiReader(strings.NewReader("half"), iotest.ErrReader(io.ErrUnexpectedEOF))
@@ -52,7 +58,9 @@ func TestOnlyACompleteStreamReplacesAFile(t *testing.T) {
 		})
 		expect(t, files.Replace(limited, lock, cancelling, file), context.Canceled)
 	}
-	expect(t, files.Replace(ctx, lock, nil, file), pawl.ErrInvalid)
+	for _, empty := range []io.Reader{nil, source, new(bytes.Buffer), io.MultiReader()} {
+		expect(t, files.Replace(ctx, lock, empty, file), pawl.ErrInvalid)
+	}
 	expect(t, pawl.Files{SingleUse: true}.Replace(ctx, lock, strings.NewReader("again"), file), pawl.ErrStaleToken)
 
 	equal(t, bytes.Equal(must(os.ReadFile(file)), old), true)
@@ -66,7 +74,7 @@ func TestMemoryDoesNotGrowWithAFile(t *testing.T) {
 	lock := must(memClient.Lock(ctx, "a", pawl.Seal(pawl.Files{}.Directory(directory))))
 	endless := readerFunc(func(buffer []byte) (int, error) { return len(buffer), nil })
 
-	for _, size := range []int64{32 << 20, 0} {
+	for _, size := range []int64{32 << 20, 1} {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
 		expect(t, pawl.Files{}.Replace(ctx, lock, io.LimitReader(endless, size), directory+"/file"), nil)

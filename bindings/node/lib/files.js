@@ -57,10 +57,12 @@ function directoryStore(directory, options = {}) {
 async function* blocksOf(content) {
   const block = Buffer.allocUnsafe(BLOCK_SIZE);
   let length = 0;
+  let hasContent = isUint8Array(content);
 
   for await (const chunk of isUint8Array(content) ? [content] : content) {
     const bytes = typeof chunk === 'string' ? Buffer.from(chunk) : chunk;
     if (!isUint8Array(bytes)) throw new TypeError('the stream must yield bytes or strings');
+    hasContent ||= bytes.length > 0;
 
     for (let offset = 0; offset < bytes.length; ) {
       const part = bytes.subarray(offset, offset + BLOCK_SIZE - length);
@@ -69,6 +71,13 @@ async function* blocksOf(content) {
       length = (length + part.length) % BLOCK_SIZE;
       if (length === 0) yield block;
     }
+  }
+
+  if (!hasContent) {
+    throw new InvalidArgumentError(
+      'the stream yields no bytes, perhaps because it has been read; open it again, and for an ' +
+        'empty file, pass Buffer.alloc(0)',
+    );
   }
   yield block.subarray(0, length);
 }

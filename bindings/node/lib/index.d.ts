@@ -373,9 +373,10 @@ export function directoryStore(directory: Path, options?: SealOptions): Store<Pr
  * existing file keeps its mode and ACL. For a set of names, pass one of `lock.grants`.
  *
  * A stream can have any size, and its strings are written as UTF-8. If it fails or is destroyed, the
- * call rejects, and the file is unchanged.
+ * call rejects, and the file is unchanged. For an empty file, pass `Buffer.alloc(0)`.
  * @throws {StaleTokenError} A later holder has raised the fence.
- * @throws {InvalidArgumentError} The lock has not sealed the file's directory or an enclosing one.
+ * @throws {InvalidArgumentError} The lock has not sealed the file's directory or an enclosing one,
+ *   or a stream yields no bytes.
  */
 export function fencedReplace(
   lock: Grant,

@@ -45,10 +45,10 @@ const backend = rule(
   'the scheme of the lock\'s URL, such as "redis", or UNKNOWN_BACKEND; in `pawl run`, use grantFromEnv()',
   (value) => typeof value === 'string' && value !== '',
 );
-// A string could be meant as a path, and a stream that has ended would empty the file.
+// A string could be meant as a path.
 const content = rule(
-  'bytes or an unread stream, such as Buffer.from(text) or fs.createReadStream(path)',
-  (value) => isUint8Array(value) || (!!value?.[Symbol.asyncIterator] && !value.readableEnded),
+  'bytes or a stream, such as Buffer.from(text) or fs.createReadStream(path)',
+  (value) => isUint8Array(value) || !!value?.[Symbol.asyncIterator],
 );
 
 function oneOf(...choices) {

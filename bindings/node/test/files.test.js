@@ -3,10 +3,11 @@ import { randomBytes } from 'node:crypto';
 import { once } from 'node:events';
 import { createReadStream } from 'node:fs';
 import { mkdir, mkdtemp, readdir, readFile, realpath, rm, stat, writeFile } from 'node:fs/promises';
-import { Readable } from 'node:stream';
+import { pipeline, Readable } from 'node:stream';
 import { test } from 'node:test';
 import { pathToFileURL } from 'node:url';
 import { Worker } from 'node:worker_threads';
+import { createGunzip, gzipSync } from 'node:zlib';
 import * as pawl from 'pawl-lock';
 import { open, unique, until } from './helpers.js';
 import { testStore } from './stores.js';
@@ -96,20 +97,34 @@ test('bad content leaves the old file and no other', async (t) => {
     stream.push(MIB);
     return stream;
   }
-  const ended = Readable.from(['a']);
-  await ended.toArray();
+  const unzip = (source) => pipeline(source, createGunzip(), () => {}); // as in the README
 
   const cases = [
     [failing, RangeError],
     [destroyed, { code: 'ERR_STREAM_PREMATURE_CLOSE' }],
     [() => createReadStream('missing'), { code: 'ENOENT' }],
     [() => Readable.from([MIB, 7]), TypeError],
-    [() => ended, TypeError],
+    [() => unzip(createReadStream('missing')), { code: 'ENOENT' }],
+    [() => unzip(Readable.from([gzipSync('whole').subarray(0, -9)])), { code: 'Z_BUF_ERROR' }],
+    [() => Readable.from(['']), pawl.InvalidArgumentError],
     [() => file, TypeError],
     [() => pathToFileURL(file), TypeError],
   ];
   for (const [content, expected] of cases) {
     await assert.rejects(pawl.fencedReplace(lock, content(), file), expected);
+    await assertUnchanged();
+  }
+});
+
+test('a stream that has been read is refused', async (t) => {
+  const { file, lock, assertUnchanged } = await sealed(t);
+  async function* generate() {
+    yield '0';
+  }
+  const refused = { name: 'InvalidArgumentError', message: /Buffer\.alloc\(0\)/ };
+  for (const content of [generate(), Readable.from(['0']), new Blob(['0']).stream()]) {
+    await pawl.fencedReplace(lock, content, file);
+    await assert.rejects(pawl.fencedReplace(lock, content, file), refused);
     await assertUnchanged();
   }
 });

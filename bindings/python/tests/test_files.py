@@ -85,10 +85,12 @@ def test_bad_content_changes_nothing(report, replace):
 
     not_rewound = io.BytesIO()
     not_rewound.write(b"new")
+    spent = (part for part in [b"new"])
+    list(spent)
     before = state(report)
     for content, error in [
         (failing(), KeyError),
-        (not_rewound, pawl.InvalidArgument),
+        *((each, pawl.InvalidArgument) for each in (not_rewound, spent, io.BytesIO(), [b""])),
         *((each, TypeError) for each in ("", report, io.StringIO(), [b"half", None], [7], None)),
     ]:
         with pytest.raises(error) as _keeps_the_traceback:
@@ -102,13 +104,19 @@ async def test_the_content_can_be_asynchronous(report):
         yield b"ite"
         yield b"rable"
 
-    await pawl.fenced_replace_async(parts(), report, CURRENT)
+    iterable = parts()
+    await pawl.fenced_replace_async(iterable, report, CURRENT)
     assert report.read_bytes() == b"iterable"
 
     reader = asyncio.StreamReader()
     reader.feed_data(b"reader")
     reader.feed_eof()
     await pawl.fenced_replace_async(reader, report, CURRENT)
+    assert report.read_bytes() == b"reader"
+
+    for spent in iterable, reader:
+        with pytest.raises(pawl.InvalidArgument, match='pass b""'):
+            await pawl.fenced_replace_async(spent, report, CURRENT)
     assert report.read_bytes() == b"reader"
 
 
@@ -124,9 +132,6 @@ async def test_an_asynchronous_file_must_be_rewound(report, wrap):
     await file.seek(0)
     await pawl.fenced_replace_async(file, report, CURRENT)
     assert report.read_bytes() == b"new"
-
-    await pawl.fenced_replace_async(wrap(io.BytesIO()), report, CURRENT)
-    assert report.read_bytes() == b""
 
 
 @pytest.mark.parametrize("step", ["draft_open", "draft_write"])

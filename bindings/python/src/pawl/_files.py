@@ -4,19 +4,16 @@ import asyncio
 import inspect
 import os
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Iterable, Iterator
-from contextlib import suppress
 from typing import Any, Protocol
 
 from . import _native
 from ._base import grants_of
 from ._errors import InvalidArgument
-from ._libraries import is_instance
 from ._scheduler import call, call_async
 from ._steps import needs_await
 from ._types import Duration, GrantLike, Path, absolute_path, to_ms
 
 _PART_SIZE = 256 * 1024
-_NOT_REWOUND = "the stream is at its end, so the file would be empty; call seek(0)"
 
 
 class _Reader(Protocol):
@@ -46,7 +43,7 @@ def fenced_replace(
 
     Args:
         content: Bytes, an iterable of bytes, or a binary file, which is read from its position and
-            stays open. If reading raises, `path` is unchanged.
+            stays open. If reading raises, `path` is unchanged. For an empty file, pass `b""`.
         lock: A lock with one name, or a `Grant`. It must have sealed the file's directory, or an
             enclosing one.
         single_use: Refuse a token that has already replaced a file.
@@ -55,13 +52,12 @@ def fenced_replace(
 
     Raises:
         StaleToken, WrongLock, BadToken: As for `fence`. The file is unchanged.
-        InvalidArgument: The token has not sealed the directory.
+        InvalidArgument: The token has not sealed the directory, or a stream yields no bytes.
         Denied: A path is missing, or permission is denied.
         Unsafe: The fence is damaged, or `path` is not a regular file.
         Timeout: Other writers kept the fence locked.
     """
-    _refuse_path(content)
-    draft = _Draft(path, lock)
+    draft = _Draft(content, path, lock)
     try:
         call(draft.open, timeout, writer, single_use)
         for part in _parts(content):
@@ -86,8 +82,7 @@ async def fenced_replace_async(
     Other content is read in a thread. A call that is cancelled after the end of the content may
     still replace the file.
     """
-    _refuse_path(content)
-    draft = _Draft(path, lock)
+    draft = _Draft(content, path, lock)
     try:
         await call_async(draft.open, timeout, writer, single_use)
         async for part in _parts_async(content):
@@ -104,13 +99,16 @@ class _Draft:
     discarded when that call returns.
     """
 
-    def __init__(self, path: Path, lock: GrantLike) -> None:
+    def __init__(self, content: object, path: Path, lock: GrantLike) -> None:
+        if isinstance(content, (str, os.PathLike)):
+            raise TypeError('pass the content as text.encode(), or a file as open(path, "rb")')
         self._grant, *others = grants_of(lock)
         if others:
             raise InvalidArgument("one lock name protects a file; pass one of the lock's grants")
         self._path = absolute_path(path)
         self._handle: Any = None
         self._closed = False
+        self._has_content = isinstance(content, _Bytes)
 
     def open(self, timeout: Duration, writer: str | None, single_use: bool) -> None:
         wait_ms = to_ms("timeout", timeout)
@@ -124,8 +122,14 @@ class _Draft:
         for start in range(0, len(part), _PART_SIZE):
             piece = bytes(part[start : start + _PART_SIZE])
             _native.draft_write(self._handle, self._grant.name, piece)
+            self._has_content = True
 
     def publish(self) -> None:
+        if not self._has_content:
+            raise InvalidArgument(
+                "the stream yields no bytes, perhaps because it has been read; open it again or "
+                'call seek(0), and for an empty file, pass b""'
+            )
         _native.draft_publish(self._handle, self._grant.name)
 
     def close(self) -> None:
@@ -133,36 +137,21 @@ class _Draft:
         self._handle = None
 
 
-def _refuse_path(content: object) -> None:
-    if isinstance(content, (str, os.PathLike)):
-        raise TypeError('pass the content as text.encode(), or a file as open(path, "rb")')
-
-
 def _parts(content: Any) -> Iterator[object]:
     if isinstance(content, _Bytes):
         yield content
     elif not hasattr(content, "read"):
         yield from content
-    elif (first := content.read(_PART_SIZE)) != b"":
-        yield first
+    else:
         yield from iter(lambda: content.read(_PART_SIZE), b"")
-    elif hasattr(content, "seekable") and content.seekable() and content.tell() > 0:
-        raise InvalidArgument(_NOT_REWOUND)
 
 
 async def _parts_async(content: Any) -> AsyncIterator[object]:
-    if is_instance(content, "starlette.datastructures.UploadFile"):  # FastAPI's; it has no tell()
-        content = content.file
-
     if isinstance(content, _Bytes):
         yield content
     elif inspect.iscoroutinefunction(getattr(content, "read", None)):
-        part = await content.read(_PART_SIZE)
-        if part == b"" and await _position(content) > 0:
-            raise InvalidArgument(_NOT_REWOUND)
-        while part != b"":
+        while (part := await content.read(_PART_SIZE)) != b"":
             yield part
-            part = await content.read(_PART_SIZE)
     elif isinstance(content, AsyncIterable):
         async for part in content:
             yield part
@@ -170,11 +159,3 @@ async def _parts_async(content: Any) -> AsyncIterator[object]:
         parts, end = _parts(content), object()
         while (part := await asyncio.to_thread(next, parts, end)) is not end:
             yield part
-
-
-async def _position(file: Any) -> int:
-    """Return the position of an asynchronous file, or 0 if it has none, like a pipe."""
-    if inspect.iscoroutinefunction(getattr(file, "tell", None)):
-        with suppress(OSError):
-            return int(await file.tell())
-    return 0

@@ -93,7 +93,7 @@ public final class Fences {
   /** Like {@link #replace(Grant, byte[], Path)}. If {@code singleUse}, a token writes only once. */
   public static void replace(Grant lock, byte[] content, Path file, boolean singleUse) {
     try {
-      replace(lock, new ByteArrayInputStream(content), file, singleUse);
+      replace(lock, new ByteArrayInputStream(content), file, singleUse, true);
     } catch (IOException impossible) {
       throw new AssertionError(impossible);
     }
@@ -102,6 +102,9 @@ public final class Fences {
   /**
    * Like {@link #replace(Grant, byte[], Path)}, in constant memory. It reads the stream to its end,
    * and does not close it. If the stream throws, the file is unchanged.
+   *
+   * @throws IllegalArgumentException if the stream yields no bytes, because it may have been read
+   *     before; for an empty file, pass {@code new byte[0]}
    */
   public static void replace(Grant lock, InputStream content, Path file) throws IOException {
     replace(lock, content, file, false);
@@ -109,6 +112,12 @@ public final class Fences {
 
   /** Like {@link #replace(Grant, byte[], Path, boolean)} for a stream. */
   public static void replace(Grant lock, InputStream content, Path file, boolean singleUse)
+      throws IOException {
+    replace(lock, content, file, singleUse, false);
+  }
+
+  private static void replace(
+      Grant lock, InputStream content, Path file, boolean singleUse, boolean mayBeEmpty)
       throws IOException {
     if (Claim.all(lock).size() > 1) {
       throw new IllegalArgumentException(
@@ -129,10 +138,19 @@ public final class Fences {
                     Native.encodeName(lock.backend()),
                     singleUse));
     try {
+      boolean isEmpty = true;
       while (true) {
         byte[] chunk = content.readNBytes(CHUNK_BYTES);
         if (chunk.length == 0) break;
         blocking.run(() -> Native.writeDraft(draft, name, chunk));
+        isEmpty = false;
+      }
+      if (isEmpty && !mayBeEmpty) {
+        throw new IllegalArgumentException(
+            Native.about(
+                lock.name(),
+                "the stream yields no bytes, perhaps because it has been read; open it again, and"
+                    + " for an empty file, pass new byte[0]"));
       }
       blocking.run(() -> Native.publishDraft(draft, name));
     } finally {

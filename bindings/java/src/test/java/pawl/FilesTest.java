@@ -37,12 +37,14 @@ class FilesTest {
   }
 
   @Test
-  void failedStreamLeavesOnlyTheOldFile() throws Exception {
+  void failedOrSpentStreamLeavesOnlyTheOldFile() throws Exception {
     Path file = directory.resolve("file");
     byte[] content = new byte[200_000];
     new Random(1).nextBytes(content);
     Store.of(directory).seal(later);
-    Fences.replace(later, new ByteArrayInputStream(content), file);
+    var stream = new ByteArrayInputStream(content);
+    Fences.replace(later, stream, file);
+    assertInvalid("new byte[0]", () -> Fences.replace(later, stream, file));
 
     var closed = InputStream.nullInputStream();
     closed.close();
