@@ -21,7 +21,7 @@ const accounts = pgTable('accounts', {
 });
 
 const db = drizzle(process.env.DATABASE_URL);
-const store = pawl.sqlStore('postgresql', (statement) => db.execute(statement));
+const store = pawl.sqlStore('postgresql', (statement, tx = db) => tx.execute(statement));
 
 // PostgreSQL ends the session of a paused holder. Without listeners, that would end this process.
 db.$client.on('connect', (client) => client.on('error', (error) => console.warn(error.message)));
@@ -47,7 +47,7 @@ async function collect(lock, id) {
 
   try {
     await db.transaction(async (tx) => {
-      await pawl.fence(lock, 'postgresql', (statement) => tx.execute(statement));
+      await store.fence(lock, tx);
       await tx.update(accounts).set({ balance }).where(row);
     });
   } catch (error) {

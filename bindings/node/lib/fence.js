@@ -59,7 +59,8 @@ function missingResult() {
 
 function missingTransaction() {
   return new InvalidArgumentError(
-    'no transaction is open, so the fence would protect nothing; begin one, and use it in `run`',
+    'no transaction is open, so the fence would protect nothing; pass one to `fence`, and use ' +
+      'it in `run`, as in (s, tx = db) => tx.query(s)',
   );
 }
 
@@ -113,11 +114,7 @@ function requireAwait(pending) {
 }
 
 function execute(dialect, run, steps) {
-  function start() {
-    validate.dialect(dialect, 'the dialect');
-    validate.callback(run, 'run');
-    return drive(steps, run, dialect === 'sqlite');
-  }
+  const start = () => drive(steps, run, dialect === 'sqlite');
   return dialect === 'sqlite' ? start() : new Promise((resolve) => resolve(start()));
 }
 
@@ -205,10 +202,7 @@ function* retrySerialization(statement) {
   }
 }
 
-function sqlStore(dialect, run) {
-  validate.dialect(dialect, 'the dialect');
-  validate.callback(run, 'run');
-
+function seal(lock, dialect, run) {
   function* raise(grant, sealId) {
     for (const statement of native.sealSql(dialect, ...grant, sealId)) {
       // MySQL's 40001 ends an open transaction. A retry would pass the probe, and hide that rollback.
@@ -217,11 +211,11 @@ function sqlStore(dialect, run) {
     }
   }
 
-  function* steps(lock) {
+  function* steps() {
     yield* forEachGrant(lock, (grant) => raise(grant, sealIdOf(lock)));
     if (dialect === 'sqlite') yield* requireSqliteErrors();
   }
-  return { seal: (lock) => requireAwait(execute(dialect, run, steps(lock))) };
+  return requireAwait(execute(dialect, run, steps()));
 }
 
 // These errors are not classified. They can quote the script, which contains the refusals' texts.
@@ -238,6 +232,16 @@ function install(dialect, run) {
     }
   }
   return execute(dialect, run, steps());
+}
+
+function sqlStore(dialect, run) {
+  validate.dialect(dialect, 'the dialect');
+  validate.callback(run, 'run');
+  return {
+    install: () => install(dialect, run),
+    seal: (lock) => seal(lock, dialect, run),
+    fence: (lock, tx) => fence(lock, dialect, (statement) => run(statement, tx)),
+  };
 }
 
 function installSql(dialect) {
@@ -273,7 +277,7 @@ async function fencedEval(lock, script, keys, args, run) {
 function redisStore(run) {
   validate.callback(run, 'run');
 
-  async function seal(lock) {
+  async function raise(lock) {
     for (const grant of grantsOf(lock)) {
       const [script, key, argument] = native.sealLua(...grant, sealIdOf(lock));
       const reply = await evaluate(grant[0], script, [key], [argument], run);
@@ -282,13 +286,11 @@ function redisStore(run) {
       if (String(reply) !== '1') throw aboutLock(missingResult(), grant[0]);
     }
   }
-  return { seal: (lock) => requireAwait(seal(lock)) };
+  return { seal: (lock) => requireAwait(raise(lock)) };
 }
 
 module.exports = {
-  fence,
   fencedEval,
-  install,
   installSql,
   redisStore,
   classify,

@@ -345,7 +345,7 @@ export interface Store<Result = unknown> {
    * @throws {StaleTokenError} Another holder has raised the fence.
    * @throws {WrongLockError} The lock is local, but a server's lock has raised the fence.
    * @throws {InvalidArgumentError} The lock is shared, or the store's `run` is in a transaction.
-   * @throws {UnsafeError} {@link install} has not run.
+   * @throws {UnsafeError} {@link SqlStore.install} has not run.
    */
   seal(lock: Grant): Result;
 }
@@ -391,37 +391,45 @@ export type Dialect = 'postgresql' | 'mysql' | 'mariadb' | 'sqlite';
  * Executes one statement, which has no placeholders, and returns the library's result. That is a
  * count, an array, or an object with `rows` or `affectedRows`. Anything else may be a query that
  * has not run, and is refused with an InvalidArgumentError.
+ *
+ * `tx` is the transaction that was passed to {@link SqlStore.fence}. Without `tx`, the statement must
+ * run outside of a transaction, as on a pool.
  */
-export type Run = (statement: string) => PromiseLike<unknown>;
+export type Run<Tx = any, T = PromiseLike<unknown>> = (statement: string, tx?: Tx) => T;
 
 /** A call on SQLite is synchronous if `run`, which returns `T`, is. */
 export type Done<T> = T extends PromiseLike<unknown> ? Promise<void> : void;
 
+/** A SQL database. `Tx` is the type of its library's transactions. */
+export interface SqlStore<Tx = any, Result = Promise<void>> extends Store<Result> {
+  /**
+   * Checks the fence of each name of `lock`. Call it first in each transaction that writes, and roll
+   * back if it fails. A later holder waits until the transaction ends. Errors other than refusals are
+   * those of the library. The promise is rejected if nothing awaits it.
+   * @param tx Passed on to `run`. Omit it if the store has only one connection, as with better-sqlite3.
+   * @throws {StaleTokenError} A later holder has raised the fence.
+   * @throws {WrongLockError} The lock is local, but a server's lock has raised the fence.
+   * @throws {InvalidArgumentError} The lock has not sealed the database, the transaction's snapshot
+   *   is older than the seal, or `run` is outside of a transaction, for example on a pool.
+   * @throws {UnsafeError} {@link SqlStore.install} has not run, or the table has another shape.
+   */
+  fence(lock: Grant, tx?: Tx): Result;
+
+  /**
+   * Creates or upgrades what fences and locks need. A newer schema is not changed. Once the schema is
+   * current, any role that may use both can repeat it. On MySQL, it commits an open transaction.
+   */
+  install(): Result;
+}
+
 /**
- * Checks the fence of each name of `lock`. Call it first in each transaction that writes, and roll
- * back if it fails. A later holder waits until the transaction ends. Errors other than refusals are
- * those of the library. The promise is rejected if nothing awaits it.
- * @throws {StaleTokenError} A later holder has raised the fence.
- * @throws {WrongLockError} The lock is local, but a server's lock has raised the fence.
- * @throws {InvalidArgumentError} The lock has not sealed the database, the transaction's snapshot
- *   is older than the seal, or `run` is outside of a transaction, for example on a pool.
- * @throws {UnsafeError} {@link install} has not run, or the table has another shape.
+ * Returns the store for a database, as in `sqlStore('postgresql', (s, tx = db) => tx.query(s))`.
+ * If `run` declares the type of `tx`, {@link SqlStore.fence} accepts only that type.
  */
-export function fence<T>(lock: Grant, dialect: 'sqlite', run: (statement: string) => T): Done<T>;
-export function fence(lock: Grant, dialect: Dialect, run: Run): Promise<void>;
+export function sqlStore<T, Tx = any>(dialect: 'sqlite', run: Run<Tx, T>): SqlStore<Tx, Done<T>>;
+export function sqlStore<Tx = any>(dialect: Dialect, run: Run<Tx>): SqlStore<Tx>;
 
-/** Returns the store for a database. `run` must be outside of a transaction, as on a pool. */
-export function sqlStore<T>(dialect: 'sqlite', run: (statement: string) => T): Store<Done<T>>;
-export function sqlStore(dialect: Dialect, run: Run): Store<Promise<void>>;
-
-/**
- * Creates or upgrades what fences and locks need. A newer schema is not changed. Once the schema is
- * current, any role that may use both can repeat it. On MySQL, it commits an open transaction.
- */
-export function install<T>(dialect: 'sqlite', run: (statement: string) => T): Done<T>;
-export function install(dialect: Dialect, run: Run): Promise<void>;
-
-/** Returns the statements of {@link install} as a script for a migration tool. */
+/** Returns the statements of {@link SqlStore.install} as a script for a migration tool. */
 export function installSql(dialect: Dialect): string;
 
 /** Sends EVAL to the application's Redis, and returns its reply. */

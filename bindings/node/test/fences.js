@@ -10,12 +10,12 @@ import { open, twoHolders, unique, urls } from './helpers.js';
 import { testStore } from './stores.js';
 
 const README = readFileSync(new URL('node_modules/pawl-lock/README.md', import.meta.url), 'utf8');
+const NO_TRANSACTION = { name: 'InvalidArgumentError', message: /no transaction/ };
 const ODD_NAMES = ["'\\", '"`;--', '? $1 :a @a %s $$', 'é🔒\n', 'A', 'a', 'a ', 'x'.repeat(512)];
 
-// Evaluates a cell of the README's line for a library. `scope` has the variables that it uses.
-export function readmeLine(library, scope, column = 0) {
-  const [, cells] = README.match(new RegExp(`^\\| ${library} \\| \`(.*)\` \\|$`, 'm'));
-  const code = cells.split('` | `')[column];
+// Evaluates the README's line for a library. `scope` has the variables that it uses.
+export function readmeLine(library, scope) {
+  const [, code] = README.match(new RegExp(`^\\| ${library} \\| \`(.*)\` \\|$`, 'm'));
   return new Function(...Object.keys(scope), `return ${code}`)(...Object.values(scope));
 }
 
@@ -66,14 +66,13 @@ export function testLibrary(library, dialect, connect, options = {}) {
     const client = open(t);
     const [older, newer] = await twoHolders(client);
     const count = async () => (await database.query('SELECT n FROM counter'))[0].n;
-    const run = (tx) => readmeLine(library, { tx, db: db.pool }, 1);
-    const runOnPool = readmeLine(library, { db: db.pool });
-    const store = pawl.sqlStore(dialect, runOnPool);
+    const run = readmeLine(library, { db: db.pool });
+    const store = pawl.sqlStore(dialect, run);
 
     // With a synchronous driver, the transaction must be synchronous too.
     const write = async (lock) =>
       db.transaction((tx) => {
-        const pending = pawl.fence(lock, dialect, run(tx));
+        const pending = store.fence(lock, tx);
         return pending ? pending.then(() => db.increment(tx)) : db.increment(tx);
       });
 
@@ -83,10 +82,10 @@ export function testLibrary(library, dialect, connect, options = {}) {
     });
 
     await t.test('install can be repeated, and current tokens write', async () => {
-      await pawl.install(dialect, runOnPool);
+      await store.install();
       await store.seal(older);
       await write(older);
-      await pawl.install(dialect, runOnPool);
+      await store.install();
       await store.seal(newer);
       await write(newer);
       await assert.rejects(write(older), (e) => e instanceof pawl.StaleTokenError && !!e.cause);
@@ -96,12 +95,12 @@ export function testLibrary(library, dialect, connect, options = {}) {
     await testStore(t, store, write, count);
 
     await t.test('a pool is refused', async () => {
-      const fence = async () => pawl.fence(newer, dialect, runOnPool);
-      await assert.rejects(fence, { name: 'InvalidArgumentError', message: /no transaction/ });
+      await assert.rejects(async () => store.fence(newer), NO_TRANSACTION);
     });
 
     await t.test('a seal refuses a transaction', async () => {
-      const seal = async () => db.transaction((tx) => pawl.sqlStore(dialect, run(tx)).seal(newer));
+      const seal = async () =>
+        db.transaction((tx) => pawl.sqlStore(dialect, (s) => run(s, tx)).seal(newer));
       await assert.rejects(seal, { name: 'InvalidArgumentError', message: /transaction is open/ });
     });
 
@@ -116,14 +115,22 @@ export function testLibrary(library, dialect, connect, options = {}) {
 
     if (dialect === 'sqlite') return;
 
+    await t.test('a function that ignores the transaction is refused', async () => {
+      const careless = pawl.sqlStore(dialect, (s) => run(s));
+      await assert.rejects(
+        db.transaction((tx) => careless.fence(newer, tx)),
+        NO_TRANSACTION,
+      );
+    });
+
     await t.test('more requests than the pool has connections lose no update', async () => {
       const name = unique();
       const before = await count();
       async function deposit(lock) {
         const n = await count();
         await db.transaction(async (tx) => {
-          await pawl.fence(lock, dialect, run(tx));
-          await run(tx)(`UPDATE counter SET n = ${n + 1}`);
+          await store.fence(lock, tx);
+          await run(`UPDATE counter SET n = ${n + 1}`, tx);
         });
       }
 
@@ -140,9 +147,9 @@ export function testLibrary(library, dialect, connect, options = {}) {
       const name = unique();
       async function lockAfterReading(tx) {
         if (dialect === 'postgresql')
-          await run(tx)('SET TRANSACTION ISOLATION LEVEL REPEATABLE READ');
-        await run(tx)('SELECT n FROM counter');
-        await client.request(name, { seal: store }, (lock) => pawl.fence(lock, dialect, run(tx)));
+          await run('SET TRANSACTION ISOLATION LEVEL REPEATABLE READ', tx);
+        await run('SELECT n FROM counter', tx);
+        await client.request(name, { seal: store }, (lock) => store.fence(lock, tx));
       }
 
       for (const snapshot of ['without a fence', 'with a lower fence']) {
@@ -153,9 +160,9 @@ export function testLibrary(library, dialect, connect, options = {}) {
     if (dialect !== 'postgresql') return;
 
     await t.test('a seal repeats only the statement that could not be serialized', async () => {
-      const fail = () => runOnPool("DO 'BEGIN RAISE serialization_failure; END'");
+      const fail = () => run("DO 'BEGIN RAISE serialization_failure; END'");
       let calls = 0;
-      const flaky = pawl.sqlStore(dialect, (s) => (calls++ % 2 === 0 ? fail() : runOnPool(s)));
+      const flaky = pawl.sqlStore(dialect, (s) => (calls++ % 2 === 0 ? fail() : run(s)));
       await client.request(unique(), { seal: flaky }, write);
       assert.equal(calls, 4);
 

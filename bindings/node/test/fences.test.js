@@ -174,22 +174,23 @@ test('a run function that hides its result or only builds a query is refused', a
   const build = (statement) => sql.raw(statement);
   for (const lazy of [() => {}, async () => {}, build, async (statement) => build(statement)]) {
     for (const dialect of Object.keys(databases)) {
-      await assert.rejects(async () => pawl.fence(lock, dialect, lazy), refused);
+      await assert.rejects(async () => pawl.sqlStore(dialect, lazy).fence(lock), refused);
       await assert.rejects(async () => pawl.sqlStore(dialect, lazy).seal(lock), refused);
     }
-    await assert.rejects(pawl.install('mysql', lazy), refused);
+    await assert.rejects(pawl.sqlStore('mysql', lazy).install(), refused);
     await assert.rejects(pawl.redisStore(lazy).seal(lock), refused);
   }
 
   const db = new Database(':memory:');
-  pawl.install('sqlite', (s) => db.exec(s));
+  const store = pawl.sqlStore('sqlite', (s) => void db.exec(s));
+  store.install();
   assert.throws(() => pawl.sqlStore('sqlite', (s) => db.prepare(s)).seal(lock), refused);
-  pawl.sqlStore('sqlite', (s) => void db.exec(s)).seal(lock);
-  db.transaction(() => pawl.fence(lock, 'sqlite', (s) => void db.exec(s)))();
+  store.seal(lock);
+  db.transaction(() => store.fence(lock))();
 });
 
 test('a fence without await ends the process before the write', async () => {
-  for (const call of ["fence(lock, 'postgresql', run)", 'redisStore(run).seal(lock)']) {
+  for (const call of ["sqlStore('postgresql', run).fence(lock)", 'redisStore(run).seal(lock)']) {
     const program = `
       const [lock, run] = [${JSON.stringify(GRANT)}, async () => 1];
       process.on('unhandledRejection', (error) => {
@@ -210,15 +211,16 @@ test('a missing transaction is named although MySQL cannot prepare a savepoint',
     if (!statement.includes('SAVEPOINT')) return 1;
     throw new Error('This command is not supported in the prepared statement protocol yet');
   }
-  await assert.rejects(pawl.fence(GRANT, 'mysql', prepare), /no transaction is open/);
+  await assert.rejects(pawl.sqlStore('mysql', prepare).fence(GRANT), /no transaction is open/);
 });
 
 test('MySQL takes two requests, or three if the library hides its state', async (t) => {
   const database = await databases.mariadb();
   const db = await mysql.createConnection(database.url);
   t.after(() => Promise.all([db.end(), database.close()]));
-  await pawl.install('mysql', (s) => db.query(s));
-  await pawl.sqlStore('mysql', (s) => db.query(s)).seal(GRANT);
+  const store = pawl.sqlStore('mysql', (s) => db.query(s));
+  await store.install();
+  await store.seal(GRANT);
   await db.beginTransaction();
 
   for (const [convert, expected] of [
@@ -226,24 +228,21 @@ test('MySQL takes two requests, or three if the library hides its state', async 
     [() => 1, 3],
   ]) {
     const execute = t.mock.fn((s) => db.query(s).then(convert));
-    await pawl.fence(GRANT, 'mysql', execute);
+    await pawl.sqlStore('mysql', execute).fence(GRANT);
     assert.equal(execute.mock.callCount(), expected);
   }
 });
 
 test('invalid grants and dialects are refused before any statement', async () => {
-  const fence = (token, dialect = 'mysql') => pawl.fence({ ...GRANT, token }, dialect, assert.fail);
+  const store = pawl.sqlStore('mysql', assert.fail);
+  const fence = (token) => store.fence({ ...GRANT, token });
   for (const token of [undefined, '', '1e3', '1; --', 1.5, 2 ** 53, '9007199254740993']) {
     await assert.rejects(fence(token), TypeError);
   }
   await assert.rejects(fence('0'), pawl.BadTokenError);
-  await assert.rejects(fence(1, 'oracle'), TypeError);
   assert.throws(() => pawl.sqlStore('oracle', assert.fail), TypeError);
   for (const backend of [undefined, null, '']) {
-    await assert.rejects(
-      pawl.fence({ ...GRANT, backend }, 'mysql', assert.fail),
-      /UNKNOWN_BACKEND/,
-    );
+    await assert.rejects(store.fence({ ...GRANT, backend }), /UNKNOWN_BACKEND/);
   }
 });
 
@@ -288,11 +287,11 @@ test("a helper's nested transaction does not end the fence", async (t) => {
   const connection = { connectionString: urls.postgresql, lock_timeout: 50 };
   const db = drizzlePg({ connection });
   t.after(() => db.$client.end());
-  const store = pawl.sqlStore('postgresql', (s) => db.execute(s));
+  const store = pawl.sqlStore('postgresql', (s, tx = db) => tx.execute(s));
   await store.seal(older);
 
   await db.transaction(async (tx) => {
-    await pawl.fence(older, 'postgresql', (s) => tx.execute(s));
+    await store.fence(older, tx);
     await tx.transaction((nested) => nested.execute('SELECT 1'));
     await assert.rejects(store.seal(newer), (error) => error.cause.code === '55P03');
   });

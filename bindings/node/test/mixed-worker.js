@@ -1,26 +1,19 @@
 // The Node.js worker of the cross-language tests. bindings/mixed describes the protocols.
 import { once } from 'node:events';
 import { createInterface } from 'node:readline';
-import {
-  Client,
-  fence,
-  LockLostError,
-  sqlStore,
-  StaleTokenError,
-  UnreachableError,
-} from 'pawl-lock';
+import { Client, LockLostError, sqlStore, StaleTokenError, UnreachableError } from 'pawl-lock';
 import pg from 'pg';
 
 const [role, lockUrl, connectionString] = process.argv.slice(2);
 const locks = new Client(lockUrl, { ttl: role === 'contend' ? 1000 : 45000 });
 const db = new pg.Client({ connectionString });
-const seal = sqlStore('postgresql', (statement) => db.query(statement));
+const store = sqlStore('postgresql', (statement) => db.query(statement));
 const input = createInterface({ input: process.stdin }).on('close', () => process.exit());
 const lines = input[Symbol.asyncIterator]();
 
 async function fenced(lock, work) {
   await db.query('BEGIN');
-  await fence(lock, 'postgresql', (statement) => db.query(statement));
+  await store.fence(lock);
   await work();
   await db.query('COMMIT');
 }
@@ -60,7 +53,7 @@ if (role === 'relay') {
 
 await db.connect();
 if (role === 'lead') {
-  await locks.lead('node', { seal, label: 'candidate' }, serve);
+  await locks.lead('node', { seal: store, label: 'candidate' }, serve);
 } else if (role === 'follow') {
   for await (const leader of locks.watchLeader('node', { interval: 100 })) {
     if (leader) console.log(`${leader.label} ${leader.token}`);
@@ -69,7 +62,7 @@ if (role === 'lead') {
   const errorsAfterPause = [LockLostError, StaleTokenError, UnreachableError];
   for (;;) {
     try {
-      await locks.request('balance', { seal }, increment);
+      await locks.request('balance', { seal: store }, increment);
     } catch (error) {
       if (!errorsAfterPause.includes(error.constructor)) throw error;
     }

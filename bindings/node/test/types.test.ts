@@ -1,15 +1,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import {
-  Client,
-  fence,
-  fencedReplace,
-  fencedEval,
-  sqlStore,
-  type Lock,
-  type PawlError,
-} from 'pawl-lock';
-import type { PoolClient } from 'pg';
+import { Client, fencedReplace, fencedEval, sqlStore, type Lock, type PawlError } from 'pawl-lock';
+import type { Pool, PoolClient } from 'pg';
 
 test('await using releases the lock at the end of its scope', async () => {
   await using client = new Client('mem:');
@@ -22,30 +14,32 @@ test('await using releases the lock at the end of its scope', async () => {
 });
 
 // Only the compiler checks this function.
-async function inference(client: Client, tx: PoolClient, held: Lock, e: PawlError) {
+async function inference(client: Client, db: Pool, tx: PoolClient, held: Lock, e: PawlError) {
   await client.acquire('a', { signal: undefined, timeout: undefined });
   // @ts-expect-error: there is no such code
   e.code === 'PAWL_ELOSS';
   (await client.request('a', async (lock) => lock.token)) satisfies number;
-  fence(held, 'postgresql', (s) => tx.query(s)) satisfies Promise<void>;
-  fence({ name: 'a', token: '7', backend: 'redis' }, 'sqlite', () => ({
-    changes: 1,
-  })) satisfies void;
-  fence(held, 'sqlite', async () => ({ rows: [] })) satisfies Promise<void>;
+  const untyped = sqlStore('postgresql', (s, tx = db) => tx.query(s));
+  untyped.fence(held, tx) satisfies Promise<void>;
+  const typed = sqlStore('postgresql', (s, tx: Pool | PoolClient = db) => tx.query(s));
+  typed.install() satisfies Promise<void>;
+  typed.fence(held, tx) satisfies Promise<void>;
+  const local = sqlStore('sqlite', () => ({ changes: 1 }));
+  local.install() satisfies void;
+  local.seal(held) satisfies void;
+  local.fence({ name: 'a', token: '7', backend: 'redis' }) satisfies void;
+  sqlStore('sqlite', async () => ({ rows: [] })).fence(held) satisfies Promise<void>;
   (await fencedEval(held, '', [], [], async () => 7)) satisfies number;
-  sqlStore('sqlite', () => ({ changes: 1 })).seal(held) satisfies void;
-  await client.lead(
-    'a',
-    { seal: [sqlStore('postgresql', (s) => tx.query(s)), { seal() {} }] },
-    () => {},
-  );
+  await client.lead('a', { seal: [typed, local, { seal() {} }] }, () => {});
   await fencedReplace(held, process.stdin, 'file');
   // @ts-expect-error: a string could be a path
   await fencedReplace(held, 'draft', 'file');
   // @ts-expect-error: the service is required
-  fence({ name: 'a', token: 7 }, 'sqlite', () => 1);
+  local.fence({ name: 'a', token: 7 });
   // @ts-expect-error: the result of the query is not returned
-  fence(held, 'postgresql', (s) => void tx.query(s));
+  sqlStore('postgresql', (s) => void db.query(s));
+  // @ts-expect-error: this is not a transaction
+  typed.fence(held, 'postgresql');
   // @ts-expect-error: the lock may be null
   await client.request('a', { ifAvailable: true }, (lock) => lock.token);
   // @ts-expect-error: once needs an exclusive lock
