@@ -11,6 +11,7 @@ from pathlib import Path
 import pawl
 
 DEADLINE = 60
+FULL = bool(os.environ.get("PAWL_TEST_FULL"))
 REDIS = os.environ["PAWL_TEST_REDIS"]
 POSTGRESQL = os.environ["PAWL_TEST_POSTGRESQL"]
 MYSQL = os.environ["PAWL_TEST_MYSQL"]

@@ -27,7 +27,7 @@ from ._base import (
 )
 from ._compat import Cancellation, Self, Unpack
 from ._errors import Busy, Error, LockLost
-from ._scheduler import call_async, running_loop, scheduler
+from ._scheduler import call_async, complete, running_loop, scheduler
 from ._seal import Seals
 from ._types import (
     FOREVER,
@@ -104,9 +104,10 @@ class AsyncClient(BaseClient):
         *,
         offset: Duration = 0,
         skip_if_busy: bool = False,
+        on_lost: OnLost = None,
         **options: Unpack[LockOptions],
     ) -> Ran[T] | NotRun[T]:
-        """Like `Client.once`. Losing the lock cancels the job."""
+        """Like `Client.once`. Losing the lock cancels the job, unless `on_lost` is given."""
         seals = Seals(options)
         await seals.check_async()
         period_id, current, connect = self._begin_period(period, offset, skip_if_busy, options)
@@ -114,14 +115,14 @@ class AsyncClient(BaseClient):
             await self.connect()
         lock = None
         try:
-            async with self.lock(name, **options) as lock:
+            async with self.lock(name, on_lost=on_lost, **options) as lock:
                 if await call_async(_native.once_check, lock._handle, current):
                     return NotRun(False)
 
                 await seals.apply_async(lock)
                 lock.check()  # the event loop may have been blocked
                 value = refuse_deferred(await job(lock, period_id))
-                await call_async(lock._commit_period, current)
+                await complete(call_async(lock._commit_period, current))
                 return Ran(True, value)
         except Busy:
             if lock or not skip_if_busy:
@@ -129,15 +130,24 @@ class AsyncClient(BaseClient):
             return NotRun(False)
 
     async def lead(
-        self, name: Name, job: Callable[[AsyncLock], Awaitable[T]], **options: Unpack[LockOptions]
+        self,
+        name: Name,
+        job: Callable[[AsyncLock], Awaitable[T]],
+        *,
+        on_lost: OnLost = None,
+        **options: Unpack[LockOptions],
     ) -> T:
-        """Like `Client.lead`, but a loss cancels `job(lock)`. To stop, cancel this call."""
+        """Like `Client.lead`, but a loss cancels `job(lock)`. To stop, cancel this call.
+
+        If `on_lost` is given, it replaces the cancellation. The job must then return or raise after
+        a loss, for example by calling `lock.check()` in its loop.
+        """
         campaign = Campaign(self._name(name), options)
         seals = Seals(options, must_reconnect=True)
         while True:
             with campaign:
                 await seals.check_async()
-                async with self.lock(name, **options) as lock:
+                async with self.lock(name, on_lost=on_lost, **options) as lock:
                     campaign.lock = lock
                     await seals.apply_async(lock)
                     campaign.leads = True

@@ -1,5 +1,6 @@
 """Checks of the fence in the application's own SQL database or Redis server."""
 
+import asyncio
 import warnings
 from collections.abc import Iterable, Iterator
 from contextlib import AsyncExitStack, contextmanager, suppress
@@ -9,6 +10,7 @@ from . import _native
 from ._base import grants_of
 from ._errors import Error, InvalidArgument, from_code
 from ._libraries import Link, Store, in_transaction, is_instance
+from ._scheduler import complete
 from ._steps import invoke, needs_await, run_and_commit, run_steps, run_steps_async
 from ._types import GrantLike
 
@@ -24,6 +26,8 @@ class transaction:
     The block continues a transaction that the library has begun implicitly, as for a read. Use the
     library's savepoints inside it. The arguments and errors are those of `fence`, except that `db`
     cannot be an `Adapter`.
+
+    A cancelled block ends its transaction too. It may have committed if its body had finished.
 
     Raises:
         InvalidArgument: The block is inside another transaction block, or its transaction ended
@@ -73,7 +77,7 @@ class transaction:
         self._cleanup = AsyncExitStack()
         async with self._cleanup as cleanup:
             if link.is_async:
-                await cleanup.enter_async_context(link.atomic())
+                await _enter_async_block(link, cleanup)
             else:
                 cleanup.enter_context(link.atomic())
             cleanup.callback(open_blocks.discard, id(link.db))
@@ -222,6 +226,27 @@ def refusals_of(name: str) -> Iterator[None]:
     except Error as error:
         error.name = name
         raise
+
+
+async def _enter_async_block(link: Link, cleanup: AsyncExitStack) -> None:
+    """Enter a driver's transaction block, and keep cancellations out of its beginning and end.
+
+    asyncpg and psycopg 3.2 stay in the transaction after a cancelled BEGIN. Later
+    statements then succeed, but are never committed. SQLAlchemy discards such a connection itself.
+    """
+    block = AsyncExitStack()
+
+    async def end(kind: Any, error: Any, traceback: Any) -> bool | None:
+        is_cancelled = isinstance(error, asyncio.CancelledError)
+        try:
+            return await complete(block.__aexit__(kind, error, traceback), link.abort, is_cancelled)
+        except Exception:
+            if not is_cancelled:  # otherwise a failed rollback would hide the cancellation
+                raise
+            return False
+
+    cleanup.push_async_exit(end)
+    await complete(block.enter_async_context(link.atomic()), link.abort)
 
 
 async def _fence(link: Link, lock: GrantLike) -> None:

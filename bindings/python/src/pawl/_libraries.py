@@ -5,6 +5,8 @@ connection may be a pool, whose statements would run outside of the caller's tra
 that the application has not imported cannot have created the object, so pawl imports none.
 """
 
+import os
+import socket
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
@@ -209,6 +211,9 @@ class Link:
             "the library's transaction, and with Redis, use fenced_eval"
         )
 
+    def abort(self) -> None:
+        """Break an asynchronous connection, so that the call which waits on it fails."""
+
     def flush(self) -> None:
         """Send an ORM's pending changes, or raise if it cannot commit."""
 
@@ -369,6 +374,12 @@ class _AsyncPsycopg(_Psycopg):
             with suppress(Exception):
                 await self.db.rollback()  # does nothing after a commit
 
+    def abort(self) -> None:
+        # close() would not wake the task that waits for the socket.
+        with suppress(OSError, self.db.OperationalError):
+            with socket.socket(fileno=os.dup(self.db.fileno())) as duplicate:
+                duplicate.shutdown(socket.SHUT_RDWR)
+
 
 class _PsycopgPool(Link):
     def run(self, statement: str) -> None:
@@ -394,6 +405,9 @@ class _Asyncpg(Link):
 
     def atomic(self) -> Any:
         return self.db.transaction()
+
+    def abort(self) -> None:
+        self.db.terminate()
 
 
 # ORMs

@@ -12,12 +12,14 @@ import os
 import select
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 from typing import Any, NamedTuple, TypeVar
 
 T = TypeVar("T")
+
+_GRACE_S = 5  # how long `complete` delays a cancellation
 
 _poll: Any = getattr(select, "poll", None)  # eventlet removes it, perhaps while a thread needs it
 
@@ -106,6 +108,35 @@ def call_async(function: Callable[..., T], *args: Any) -> asyncio.Future[T]:
     application's DNS lookups. A busy application would likewise delay pawl's requests.
     """
     return running_loop().run_in_executor(_executor(os.getpid()), function, *args)
+
+
+async def complete(
+    step: Awaitable[T], abort: Callable[[], object] = lambda: None, is_cancelled: bool = False
+) -> T:
+    """Await a step that must not stop halfway, and raise the caller's cancellation only afterwards.
+
+    `asyncio.shield` is not enough, because it returns at once. The caller would then use a
+    connection on which the step is still running. Cancellations can also arrive repeatedly: a cancel
+    scope of anyio cancels every await, including those of a cleanup.
+
+    A silent server must not block a cancellation for ever. So `abort` is called `_GRACE_S` after the
+    first one, and must make the step fail. `is_cancelled` means that one has already arrived.
+    """
+    loop, future = running_loop(), asyncio.ensure_future(step)
+    timer = loop.call_later(_GRACE_S, abort) if is_cancelled else None
+    cancellation = None
+    while not future.done():
+        try:
+            await asyncio.wait([future])
+        except asyncio.CancelledError as error:
+            cancellation = error
+            timer = timer or loop.call_later(_GRACE_S, abort)
+
+    if timer:
+        timer.cancel()
+    if cancellation:
+        raise cancellation from future.exception()
+    return future.result()
 
 
 @functools.cache
