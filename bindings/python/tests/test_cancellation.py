@@ -314,7 +314,8 @@ def test_the_lock_is_released(form, client, stack, name, tmp_path, cancellations
         await locks.lock(key, seal=tmp_path)(lambda: job(pawl.current_lock()))()
 
     async def try_acquire():
-        await (await locks.try_acquire(key, seal=tmp_path)).release()
+        own = SimpleNamespace(seal=lambda lock: None)
+        await (await locks.try_acquire(key, seal=[tmp_path, own])).release()
 
     async def once():
         await locks.once(key, 86400, job, seal=tmp_path)

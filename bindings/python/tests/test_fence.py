@@ -4,7 +4,7 @@ import re
 import sqlite3
 import sys
 import uuid
-from contextlib import closing, nullcontext, suppress
+from contextlib import ExitStack, closing, nullcontext, suppress
 from pathlib import Path
 
 import alembic.autogenerate
@@ -197,6 +197,38 @@ def test_a_library_block_takes_a_fence_but_no_block(library, begin, sealed):
             with library.transaction(db, sealed):
                 pytest.fail("the block ran")
         library.call_on(db, "fence", sealed)
+
+
+@pytest.mark.parametrize(
+    "library, attribute",
+    [
+        (("psycopg", "postgresql"), "_num_transactions"),
+        (("django", "sqlite"), "_from_testcase"),
+        (("core", "sqlite"), "_trans_context_manager"),
+        (("core", "sqlite"), "_connections"),
+        (("core", "sqlite"), "binds"),
+    ],
+    indirect=["library"],
+)
+def test_a_library_that_has_renamed_an_attribute_is_refused(library, attribute, sealed):
+    with library.connect() as db, ExitStack() as stack:
+        owner = db
+        if attribute == "_from_testcase":
+            stack.enter_context(django.db.transaction.atomic())
+            owner = db.atomic_blocks[0]
+        elif attribute == "_trans_context_manager":
+            owner = type(db)
+        elif attribute == "_connections":
+            db = orm.Session(db)
+            owner = db.begin()
+        elif attribute == "binds":
+            owner = db = orm.Session(db)
+            (attribute,) = (name for name in vars(db) if name.endswith("binds"))
+
+        stack.enter_context(pytest.MonkeyPatch.context()).delattr(owner, attribute)
+        with pytest.raises(pawl.Unsafe, match=f"{attribute}; upgrade pawl"):
+            with pawl.transaction(db, sealed):
+                pytest.fail("the block ran")
 
 
 @pytest.mark.parametrize("autocommit", [False, True])

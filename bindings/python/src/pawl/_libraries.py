@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from functools import partial
 from typing import Any, NamedTuple, Protocol
 
-from ._errors import Error, InvalidArgument
+from ._errors import Error, InvalidArgument, Unsafe
 
 _NO_TRANSACTION = (0, 4)  # libpq's PQTRANS_IDLE, and PQTRANS_UNKNOWN for a closed connection
 _IN_TRANSACTION = 1  # MySQL's SERVER_STATUS_IN_TRANS
@@ -87,6 +87,18 @@ def is_instance(db: Any, *classes: str) -> bool:
         if isinstance(db, getattr(sys.modules.get(module), name, ())):
             return True
     return False
+
+
+def _private(owner: object, name: str) -> Any:
+    """Read a library's private attribute. With a default, a rename would switch off a check."""
+    try:
+        return getattr(owner, name)
+    except AttributeError:
+        kind = type(owner)
+        raise Unsafe(
+            f"pawl cannot check this version of {kind.__module__}.{kind.__name__}, which has no "
+            f"{name}; upgrade pawl, or pass pawl.Adapter(dialect, function)"
+        ) from None
 
 
 def in_transaction(driver: Any) -> bool | None:
@@ -235,8 +247,7 @@ class _Adapter(Link):
 
 class _Redis(Link):
     def __init__(self, db: Any, dialect: str, is_async: bool = False) -> None:
-        pipelines = ("client.Pipeline", "cluster.ClusterPipeline", "asyncio.client.Pipeline")
-        if is_instance(db, *(f"redis.{name}" for name in pipelines)):
+        if hasattr(db, "execute"):  # a pipeline is a subclass of its client
             raise TypeError(
                 "a pipeline's other commands would run despite a refusal; pass the client"
             )
@@ -345,7 +356,7 @@ class _SQLite(_Connection):
 
 class _Psycopg(_Connection):
     def is_in_block(self) -> bool:
-        return bool(getattr(self.db, "_num_transactions", 0)) or super().is_in_block()
+        return bool(_private(self.db, "_num_transactions")) or super().is_in_block()
 
     @contextmanager
     def atomic(self) -> Any:
@@ -438,7 +449,7 @@ class _Django(_Connection):
         # Like Django's durable blocks, this ignores the transaction that a TestCase has opened.
         db = self.db
         if db.atomic_blocks:
-            return all(block._from_testcase for block in db.atomic_blocks)
+            return all(_private(block, "_from_testcase") for block in db.atomic_blocks)
         return bool(db.autocommit if db.connection else db.settings_dict["AUTOCOMMIT"])
 
     def is_in_block(self) -> bool:
@@ -473,7 +484,7 @@ class _SQLAlchemy(_Connection):
         return not self.db.in_transaction()
 
     def is_in_block(self) -> bool:
-        block = getattr(self.db, "_trans_context_manager", None)
+        block = _private(self.db, "_trans_context_manager")
         return bool(block or self.db.in_nested_transaction())
 
     def atomic(self) -> Any:
@@ -501,8 +512,8 @@ class _Session(_SQLAlchemy):
         if getattr(self.db, "join_transaction_mode", None) == "create_savepoint":
             return False
 
-        joined = getattr(self.db.get_transaction(), "_connections", {}).get(self._bind)
-        if joined:
+        transaction = self.db.get_transaction()
+        if transaction and (joined := _private(transaction, "_connections").get(self._bind)):
             _, _, should_commit, _ = joined
             return not should_commit
         return bool(self._bind.in_transaction())
@@ -576,13 +587,12 @@ class _Session(_SQLAlchemy):
 
 
 def _only_bind(session: Any) -> Any:
-    by_mapper = getattr(session, "_Session__binds", None)  # private before SQLAlchemy 2.1
-    if by_mapper is None:
-        by_mapper = session.binds
+    is_public = hasattr(session, "binds")  # since SQLAlchemy 2.1
+    by_mapper = session.binds if is_public else _private(session, "_Session__binds")
 
     binds = {session.bind, *by_mapper.values()} - {None}
     if is_instance(session, "flask_sqlalchemy.session.Session"):
-        binds = set(session._db.engines.values())
+        binds = set(sys.modules["flask"].current_app.extensions["sqlalchemy"].engines.values())
     if len(binds) > 1:
         raise InvalidArgument(
             "the session has several databases, but a fence covers one; use a session of that "
