@@ -60,7 +60,7 @@ class Watched(Coroutine):
 
 
 async def cancel_at(position, operation, repeats, may_swallow):
-    """Return whether `operation` has reached that await, in its own task or in one that it starts."""
+    """Return whether `operation` has reached that await, counting the tasks that it starts."""
     loop, awaits, was_reached = asyncio.get_running_loop(), itertools.count(), False
 
     def cancel():
@@ -88,13 +88,14 @@ async def cancel_at(position, operation, repeats, may_swallow):
 
 @pytest.fixture(params=[False, True], ids=["once", "repeatedly"])
 def repeats(request):
-    """A loss or a timeout cancels a task once. A cancel scope of anyio cancels each of its awaits."""
+    """A loss or a timeout cancels a task once. A cancel scope of anyio cancels every await."""
     return request.param
 
 
 @pytest.fixture
-def cancellations(repeats):
+def cancellations(repeats, monkeypatch):
     """Return a generator that yields after each cancelled run, and after a complete one."""
+    monkeypatch.setattr(pawl._scheduler, "_GRACE_S", DEADLINE)
 
     def run(operation, may_swallow=False):
         for position in itertools.count():
@@ -205,6 +206,7 @@ def test_a_check_lets_its_caller_roll_back(library, ledger, name, cancellations)
         library.execute(ledger.db, begin)
 
 
+@ONLY_FULL
 @ON_ASYNC_LIBRARIES
 @pytest.mark.parametrize("repeats", [False])
 def test_a_timeout_ends_a_seal_that_waits(library, ledger, locks, name):
@@ -279,6 +281,7 @@ def test_a_seal_returns_its_connection(open_store, installed, stack, locks, name
         )
 
 
+@ONLY_FULL
 @pytest.mark.parametrize("kind", [redis.asyncio.Redis, redis.asyncio.RedisCluster])
 def test_redis_does_not_mix_up_replies(kind, stack, locks, name, cancellations):
     cache = kind.from_url(
@@ -295,6 +298,7 @@ def test_redis_does_not_mix_up_replies(kind, stack, locks, name, cancellations):
         assert finish(echo(position)) == b"%d" % position
 
 
+@ONLY_FULL
 @pytest.mark.parametrize(
     "form", ["block", "try_acquire", "once", "lead", "release_after", "detach", "close"]
 )
@@ -350,7 +354,7 @@ class Invoice(tortoise.Model):
     number = tortoise.fields.IntField()
 
 
-@pytest.mark.parametrize("dialect", ["postgresql", "sqlite"])
+@pytest.mark.parametrize("dialect", ["postgresql", pytest.param("sqlite", marks=ONLY_FULL)])
 @pytest.mark.parametrize("form", ["bill_now", "bill_as_leader"])
 @in_event_loop
 async def test_tortoise_commits_after_a_loss_with_the_readmes_form(dialect, form, tmp_path, locks):

@@ -28,6 +28,8 @@ class transaction:
     cannot be an `Adapter`.
 
     A cancelled block ends its transaction too. It may have committed if its body had finished.
+    With asyncpg and psycopg, the cancellation waits up to 5 s for BEGIN, COMMIT or ROLLBACK.
+    If the server has not replied by then, the connection is closed.
 
     Raises:
         InvalidArgument: The block is inside another transaction block, or its transaction ended
@@ -231,8 +233,8 @@ def refusals_of(name: str) -> Iterator[None]:
 async def _enter_async_block(link: Link, cleanup: AsyncExitStack) -> None:
     """Enter a driver's transaction block, and keep cancellations out of its beginning and end.
 
-    asyncpg and psycopg 3.2 stay in the transaction after a cancelled BEGIN. Later
-    statements then succeed, but are never committed. SQLAlchemy discards such a connection itself.
+    asyncpg and psycopg 3.2 stay in the transaction after a cancelled BEGIN. Later statements then
+    succeed, but are never committed. SQLAlchemy discards such a connection itself.
     """
     block = AsyncExitStack()
 

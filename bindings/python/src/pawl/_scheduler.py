@@ -116,11 +116,11 @@ async def complete(
     """Await a step that must not stop halfway, and raise the caller's cancellation only afterwards.
 
     `asyncio.shield` is not enough, because it returns at once. The caller would then use a
-    connection on which the step is still running. Cancellations can also arrive repeatedly: a cancel
-    scope of anyio cancels every await, including those of a cleanup.
+    connection on which the step is still running. Cancellations can also arrive repeatedly: a
+    cancel scope of anyio cancels every await, including those of a cleanup.
 
-    A silent server must not block a cancellation for ever. So `abort` is called `_GRACE_S` after the
-    first one, and must make the step fail. `is_cancelled` means that one has already arrived.
+    A silent server must not block a cancellation for ever. So `abort` is called `_GRACE_S` after
+    the first one, and must make the step fail. `is_cancelled` means that one has already arrived.
     """
     loop, future = running_loop(), asyncio.ensure_future(step)
     timer = loop.call_later(_GRACE_S, abort) if is_cancelled else None
