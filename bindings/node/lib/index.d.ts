@@ -337,7 +337,8 @@ export interface Store<Result = unknown> {
    * Raises the fence of each name of `lock`, so that earlier holders are refused from now on.
    *
    * Call it yourself only for a token from elsewhere, or for a store that you choose under the lock.
-   * Read afterwards. Such a call can be repeated, so it cannot tell two grants with one token apart.
+   * Read from the store afterwards. Such a call can be repeated, so it cannot tell two grants with
+   * one token apart.
    * Its promise is rejected if nothing awaits it.
    *
    * The lock option calls and awaits it for each name, in sorted order. Your own store can pass
