@@ -111,6 +111,23 @@ async def test_a_blocking_seal_does_not_block_the_event_loop(name):
         assert threads[0] is not threading.current_thread()
 
 
+@in_event_loop
+async def test_a_cancellation_waits_for_a_blocking_seal(name):
+    def seal(lock):
+        started.set()
+        resume.wait()
+
+    started, resume = threading.Event(), threading.Event()
+    task = asyncio.create_task(pawl.seal_async(SimpleNamespace(seal=seal), grant(name, 1)))
+    await asyncio.to_thread(started.wait)
+    task.cancel()
+    done, _ = await asyncio.wait([task], timeout=0.1)
+    resume.set()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+    assert not done
+
+
 def test_a_seal_that_has_not_run_is_refused(locks, name):
     def generator(lock):
         yield

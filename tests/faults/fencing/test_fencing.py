@@ -2,6 +2,7 @@
 
 import concurrent.futures
 import contextlib
+import io
 import itertools
 import random
 import re
@@ -513,6 +514,23 @@ def test_a_write_checks_each_name_of_a_lock(a, b, taken):
     with raises(pawl.StaleToken):
         a.write(lock, (account, 2))
     assert b.read(None, account) == 1
+
+
+@on(stores.Cassandra, stores.S3)
+def test_a_write_with_one_fence_refuses_several_names(a, b):
+    account = next(numbers)
+    with locks.lock([f"first{account}", f"second{account}"], seal=a.recipe) as lock:
+        with raises(pawl.InvalidArgument):
+            a.write(lock, (account, 1))
+        a.write(lock.grants[0], (account, 2))
+    assert b.read(lock.grants[0], account) == 2
+
+
+@on(stores.S3)
+def test_s3_refuses_a_stream(a, b):
+    with locks.lock("streams", seal=a.recipe) as lock, pytest.raises(TypeError):
+        a.recipe.write(lock, {"daily": io.BytesIO()})
+    assert objects_of(b, "streams") == set()
 
 
 def losing_one_reply(store, is_due, meanwhile):

@@ -97,7 +97,7 @@ def _private(owner: object, name: str) -> Any:
         kind = type(owner)
         raise Unsafe(
             f"pawl cannot check this version of {kind.__module__}.{kind.__name__}, which has no "
-            f"{name}; upgrade pawl, or pass pawl.Adapter(dialect, function)"
+            f"{name}; upgrade pawl, or call pawl.fence with pawl.Adapter(dialect, function)"
         ) from None
 
 

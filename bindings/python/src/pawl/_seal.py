@@ -12,7 +12,7 @@ from ._base import SHARED_REFUSAL, BaseLock, grants_of, refuse_deferred
 from ._errors import InvalidArgument
 from ._fence import open_blocks, refusals, refusals_of, root_cause
 from ._libraries import Adapter, Link, Store
-from ._scheduler import call, call_async
+from ._scheduler import call, call_async, complete
 from ._steps import invoke, needs_await, roll_back, run_and_commit, run_steps, run_steps_async
 from ._types import UNKNOWN_BACKEND, GrantLike, Grant, LockOptions, Path, Sealable, absolute_path
 
@@ -166,7 +166,8 @@ async def _seal_own_async(store: Any, grant: Grant) -> None:
     if inspect.iscoroutinefunction(store.seal):
         result = store.seal(grant)
     else:
-        result = await asyncio.to_thread(store.seal, grant)
+        # A thread cannot be cancelled, and the caller must not use its connection meanwhile.
+        result = await complete(asyncio.to_thread(store.seal, grant))
     refuse_deferred(await result if inspect.isawaitable(result) else result)
 
 
