@@ -19,7 +19,7 @@ from harness.timing import PATIENCE, wait_until
 from scenarios import history
 
 from . import client, schedule
-from .deployments import DEPLOYMENTS, Replicated
+from .deployments import DEPLOYMENTS
 from .schedule import CLIENTS, QUIET
 from .stores import Store
 
@@ -306,7 +306,7 @@ def torture(options, faults=None, kind=Run):
             "stale_accepted": found["stale_write"],
             # An asynchronous failover can undo an adoption.
             "tickets_reused": 0
-            if isinstance(deployment, Replicated)
+            if deployment.counts.get("failovers")
             else journal.adoptions.total() - len(journal.adoptions),
             "stuck": stuck,
             "leaked": len(leaks),
