@@ -538,27 +538,13 @@ def test_migration_that_does_not_commit_cannot_keep_the_leases_locked(new, next_
     db = new().install()
     lease, migration = Client(db.url, TTL).acquire(), db.connect()
     migration("BEGIN")
+    if "pg_sleep" in rest and db("SELECT 1 FROM pg_settings WHERE name = 'transaction_timeout'"):
+        rest = "SELECT pg_sleep(0.5);" * 1200  # This server can also limit many short statements.
     migration(next_script)
     migration.send(rest)
 
     wait_until(lambda: not db("SELECT 1 FROM pg_locks WHERE mode = 'AccessExclusiveLock'"))
     lease.verify()
-    assert db.revision()[0][0] == revision_of("postgresql")
-
-
-@pytest.mark.slow
-@on(PostgreSQL)
-def test_migration_with_many_short_statements_cannot_keep_the_leases_locked(new, next_script):
-    db = new().install()
-    if not db("SELECT 1 FROM pg_settings WHERE name = 'transaction_timeout'"):
-        pytest.skip("needs PostgreSQL 17")
-
-    migration = db.connect()
-    migration("BEGIN")
-    migration(next_script)
-    with pytest.raises(psycopg.Error, match="timeout"):
-        for _ in range(100):
-            migration.execute("SELECT pg_sleep(0.1)")
     assert db.revision()[0][0] == revision_of("postgresql")
 
 
