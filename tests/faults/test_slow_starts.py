@@ -159,6 +159,14 @@ def test_holder_and_new_commands_outlast_a_silent_first_name_server(service, bac
     assert holder.wait(PATIENCE) == 0
 
 
+@pytest.mark.slow
+@pytest.mark.backends("etcd")
+def test_doctor_reaches_each_endpoint_despite_a_silent_first_name_server(service, directory):
+    (directory / "slow-dns").touch()
+    url = service.url.replace("127.0.0.1", "slow.test")
+    assert "1 voting member" in pawl("doctor", url, status=None, env=with_shim())
+
+
 # Guarantees: all-16
 @pytest.mark.slow
 @with_host_names

@@ -12,12 +12,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum {
-    ENDPOINT_TIMEOUT_MAX_MS = 5000, /* A slower endpoint counts as unreachable. */
-    LONG_HISTORY_REVISIONS = 10000,
-    MEMBERS_MAX = 32,
-    TEXT_SIZE = 200
-};
+enum { LONG_HISTORY_REVISIONS = 10000, MEMBERS_MAX = 32, TEXT_SIZE = 200 };
 
 struct doctor {
     struct backend_conn *conn;
@@ -176,7 +171,6 @@ static void query_endpoints(const struct doctor *doctor, struct deadline deadlin
 
     /* The other checks get at least one share of the time. */
     int64_t share_ns = (deadline.at_ns - clock_now_ns()) / (int64_t)(backend->config.n_hosts + 1);
-    share_ns = min_i64(share_ns, ENDPOINT_TIMEOUT_MAX_MS * NS_PER_MS);
 
     for (size_t i = 0; i < backend->config.n_hosts; i++) {
         struct backend_conn *conn = NULL;
