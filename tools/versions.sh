@@ -122,8 +122,8 @@ oldest_kubernetes() {
 
 # --- the newest versions ---
 
-redis_tests=(faults/redis/test_{access,errors,shared,tokens,cluster}.py faults/redlock/test_doctor.py
-    command/{doctor.bats,test_doctor_redis.py,test_redis_restricted.py,redis_cluster.bats})
+redis_tests=(faults/redis/test_{access,errors,shared,tokens,cluster,doctor,restricted}.py
+    faults/redis/cluster.bats faults/redlock/test_doctor.py command/doctor.bats)
 
 latest_redis() {
     use_redis 8
@@ -144,13 +144,13 @@ latest_postgresql() {
     ldd "$build_dir/src/backends/postgresql/pawl-postgresql.so" | grep -qF "$bin/libpq.so.5"
     test_contract faults/postgresql/test_{connect,listing,tokens,fence,install,protect,pipeline,pooler}.py \
         faults/postgresql/test_lease{s,_races}.py faults/test_trust.py \
-        faults/libpq command/{doctor_postgresql,postgresql_schema}.bats
+        faults/libpq faults/postgresql/{doctor,schema}.bats
     run_tests faults/test_upgrades.py -k postgresql
 }
 
 latest_mysql() {
     use_mysql 9
-    test_contract faults/mysql faults/test_{batches,lease_rows}.py command/mysql.bats
+    test_contract faults/mysql faults/test_{batches,lease_rows}.py
     run_tests faults/test_upgrades.py -k mysql
 }
 
@@ -172,7 +172,7 @@ latest_etcd() {
     fi
     ln -s -t "$bin" "$prefix"/usr/bin/*
     etcd --version | grep -F 'etcd Version: 3.5.'
-    test_contract faults/etcd/test_access.py command/{etcd_auth.bats,test_doctor_etcd.py}
+    test_contract faults/etcd/{test_access.py,test_doctor.py,auth.bats}
 }
 
 latest_kubernetes() {
@@ -180,7 +180,7 @@ latest_kubernetes() {
     test_contract faults/test_{copies,fences,formats,logins,lost_replies,many_locks,outages}.py \
         faults/test_{races,sets,tokens,trust,waiters}.py \
         faults/test_slow_starts.py::test_commands_wait_for_a_service_that_wakes_up \
-        faults/kubernetes command/kubernetes.bats -n 3
+        faults/kubernetes -n 3
 }
 
 test_service() {

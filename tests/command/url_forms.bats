@@ -1,5 +1,5 @@
 # Tests the URL forms that providers and frameworks document, pointed at loopback. Each one works,
-# or its error shows the right spelling. test_tls.py has the forms with TLS.
+# or its error shows the right spelling. tests/faults/test_tls.py has the forms with TLS.
 # Servers: redis etcd postgresql mysql
 load helper
 

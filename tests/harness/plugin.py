@@ -60,6 +60,8 @@ def pytest_generate_tests(metafunc):
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config, items):
     for item in items:
+        if item.get_closest_marker("command"):  # CI repeats the suite "faults" with sanitizers.
+            continue
         for suite in "faults", "scenarios", "command", "package":
             if item.path.is_relative_to(config.rootpath / suite):
                 item.add_marker(suite)

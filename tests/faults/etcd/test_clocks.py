@@ -1,4 +1,4 @@
-"""Wrong clocks of members, proxies and clients. See also tests/command/token_clocks.bats."""
+"""Wrong clocks of members, proxies and clients. See also tests/faults/token_clocks.bats."""
 
 import email.utils
 import re

@@ -1,4 +1,4 @@
-"""Faults of the API server that tests/command/kubernetes.bats cannot cause."""
+"""Faults of the API server that commands.bats cannot cause."""
 
 import itertools
 import time

@@ -1,4 +1,4 @@
-"""TLS, failed handshakes, clocks and prepared statements. See also tests/command/mysql.bats."""
+"""TLS, failed handshakes, clocks and prepared statements. See also commands.bats."""
 
 import os
 from pathlib import Path

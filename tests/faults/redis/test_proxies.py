@@ -4,12 +4,14 @@ import socket
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from command.redis_emulators import Envoy, assert_fence_rejects_stale_tokens, holding
+from faults.redis.emulators import Envoy, assert_fence_rejects_stale_tokens, holding
 from harness.command import doctor_problems, pawl, pawl_json
 from harness.process import reserve_port
 from harness.servers import Redis, RedisCluster
 from harness.servers.base import Server, find_program
 from harness.timing import TTL
+
+pytestmark = pytest.mark.command
 
 
 class Twemproxy(Server):

@@ -1,8 +1,8 @@
 # Commands that outlive their etcd authentication token. The server expires a token after one idle
 # second, so almost every request needs a new login. The user's role covers only the lock prefix.
 # Servers: etcd,--auth-token-ttl=1
-# Marks: slow
-load helper
+# Marks: command slow
+load ../../command/helper
 ctl() { ETCDCTL_API=3 etcdctl --command-timeout=20s --endpoints="127.0.0.1:$PAWL_TEST_ETCD_PORT" "$@" >/dev/null; }
 setup_file() {
     ctl user add root:rootpw

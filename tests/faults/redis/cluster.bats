@@ -1,7 +1,7 @@
 # The commands on a Redis Cluster. Each test runs with the default prefix and with spread locks.
 # Servers: redis_cluster
-# Marks: slow
-load helper
+# Marks: command slow
+load ../../command/helper
 
 setup() {
     pawl_setup

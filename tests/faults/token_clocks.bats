@@ -1,8 +1,8 @@
 # Tests that wrong client or server clocks do not corrupt tokens, on every backend.
 # tests/faults/etcd/test_clocks.py has the cases that need a proxy.
 # Servers: redis etcd postgresql redlock
-# Marks: slow
-load helper
+# Marks: command slow
+load ../command/helper
 
 HOUR=3600 MONTH=2592000 YEAR=31536000
 

@@ -4,20 +4,17 @@ import re
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from command.redis_emulators import Managed, assert_fence_rejects_stale_tokens, holding
+from faults.redis.emulators import Managed, assert_fence_rejects_stale_tokens, holding
 from faults.redis.common import join_queue, now_us
 from harness.command import doctor_problems, pawl, pawl_json, skewed_environment
 from harness.process import PAWL
 from harness.proxy import Proxy
-from harness.servers import Redis, Redlock
+from harness.servers import Redlock
+
+pytestmark = pytest.mark.command
 
 HOUR_US = 3600 * 10**6
 NOT_DANGEROUS = "~* &* +@all -@dangerous"
-
-
-@pytest.fixture
-def server():
-    return Redis()
 
 
 @pytest.fixture

@@ -1,8 +1,8 @@
 # Tests how Redlock findings affect the summary, exit code and guarantees of `pawl doctor`.
-# tests/faults/redlock/test_doctor.py tests the findings themselves.
+# test_doctor.py tests the findings themselves.
 # Servers: redlock redis
-# Marks: slow
-load helper
+# Marks: command slow
+load ../../command/helper
 
 setup() {
     pawl_setup

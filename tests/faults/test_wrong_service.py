@@ -9,6 +9,8 @@ from harness.command import make_certificate, pawl
 from harness.process import defer
 from harness.servers import Etcd, PostgreSQL, Redis
 
+pytestmark = pytest.mark.command
+
 SILENT = "the server closed the connection without replying"
 CLOSED = "the TLS handshake failed: the server closed the connection; check that the server is"
 STALLED = "the TLS handshake timed out; check that the server is"

@@ -1,7 +1,7 @@
-# What is special to the mysql: backend. See also tests/faults/mysql.
+# What is special to the mysql: backend.
 # Servers: mysql,--log-bin=binlog,--sync-binlog=1
-# Marks: slow early
-load helper
+# Marks: command slow early
+load ../../command/helper
 
 port=$PAWL_TEST_MYSQL_PORT at=127.0.0.1:$PAWL_TEST_MYSQL_PORT
 export port

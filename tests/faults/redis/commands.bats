@@ -1,8 +1,8 @@
 # Tests `pawl hold`, `who`, `ls` and `token` on a Redis server with a password and a Unix socket.
 # Servers: redis
-# Marks: slow
-load helper
-load hold
+# Marks: command slow
+load ../../command/helper
+load ../../command/hold
 
 redis() { REDISCLI_AUTH=hush-hush redis-cli -p "$PAWL_TEST_REDIS_PORT" "$@"; }
 

@@ -1,7 +1,7 @@
 # Tests `pawl doctor` on PostgreSQL.
 # Servers: postgresql,fsync=on
-# Marks: slow
-load helper
+# Marks: command slow
+load ../../command/helper
 
 setup() {
     [ -n "${PAWL_TEST_POSTGRESQL:-}" ] || skip "PostgreSQL is not available"

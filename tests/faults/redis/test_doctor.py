@@ -1,10 +1,12 @@
 """`pawl doctor` reports faults that involve several Redis servers, or the start of one."""
 
 import pytest
-from command.redis_emulators import Managed
+from faults.redis.emulators import Managed
 from harness.command import doctor_problems, pawl
 from harness.process import reserve_port
 from harness.servers.redis import Redis, start_sentinel
+
+pytestmark = pytest.mark.command
 
 
 def problems(url, **options):

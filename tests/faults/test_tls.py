@@ -4,11 +4,14 @@ import os
 import shutil
 import subprocess
 
+import pytest
 from harness.command import doctor_problems, make_certificate, pawl
 from harness.libpawl import Client
 from harness.process import PAWL, background
 from harness.servers import Etcd, PostgreSQL, Redis
 from harness.timing import PATIENCE, wait_until
+
+pytestmark = pytest.mark.command
 
 
 def issue_certificate():

@@ -1,8 +1,8 @@
 # Ownership and privileges of the PostgreSQL schema. Each test has its own database, which
 # the ordinary role `owner` owns.
 # Servers: postgresql,wal_level=logical
-# Marks: slow
-load helper
+# Marks: command slow
+load ../../command/helper
 
 sql() { psql -qAtX -v ON_ERROR_STOP=1 "$1" -c "$2"; }
 
@@ -353,7 +353,7 @@ refuses() { # TEXT ARGUMENT...
 @test "autocommit is refused with bound parameters" {
     /usr/bin/python3 -c 'import psycopg' || skip "no psycopg 3"
     pawl init "$owner"
-    /usr/bin/python3 "$BATS_TEST_DIRNAME/fixtures/autocommit.py" "$app"
+    /usr/bin/python3 "$BATS_TEST_DIRNAME/autocommit.py" "$app"
 }
 
 @test "a comment in an expression does not turn a crafted table name into code" {

@@ -1,7 +1,7 @@
 # The Kubernetes backend on a real API server, with kube-scheduler as a client-go contender.
 # Servers: kubernetes
-# Marks: early
-load helper
+# Marks: command early
+load ../../command/helper
 
 setup() {
     pawl_setup
@@ -205,7 +205,7 @@ lease_requests() { metric "apiserver_request_total.*resource=\"leases\".*verb=\"
 
 @test "the guide's command deletes only Leases that have been free or expired for a day" {
     write_kubeconfig
-    sed -n '/^## Deleting unused/,$p' "$BATS_TEST_DIRNAME/../../docs/backends/kubernetes.md" |
+    sed -n '/^## Deleting unused/,$p' "$BATS_TEST_DIRNAME/../../../docs/backends/kubernetes.md" |
         sed -n '/^```sh$/,/^```$/{/^```/!p}' >recipe
     for name in old recent raced; do pawl run $name true; done
     for name in held expired; do pawl run --hold-at-least 1h $name true; done
@@ -273,7 +273,7 @@ apply_manifest() { # RESOURCE...: creates these parts of ops/kubernetes.yml
     local rbac=apis/rbac.authorization.k8s.io resource
     local -A part=([serviceaccounts]=0 [roles]=1 [rolebindings]=2 [deployments]=3)
     local groups=(api "$rbac" "$rbac" apis/apps)
-    csplit -sf part --suppress-matched "$BATS_TEST_DIRNAME/../../ops/kubernetes.yml" '/^---/' '{*}'
+    csplit -sf part --suppress-matched "$BATS_TEST_DIRNAME/../../../ops/kubernetes.yml" '/^---/' '{*}'
 
     for resource; do
         api POST "${groups[part[$resource]]}/v1/namespaces/$namespace/$resource?fieldValidation=Strict" \

@@ -7,6 +7,8 @@ from harness.proxy import Proxy
 from harness.servers import Etcd, etcd_cluster, etcd_url
 from harness.timing import PATIENCE
 
+pytestmark = pytest.mark.command
+
 # The minimum TTL is then 5 s, and a busy machine causes no election.
 SLOW_ELECTIONS = "--heartbeat-interval=300", "--election-timeout=3000"
 
