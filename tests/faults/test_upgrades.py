@@ -230,9 +230,8 @@ def next_script(tmp_path_factory):
     backend, revision = source / "backends/postgresql", revision_of("postgresql") + 1
     header = re.sub(r"(POSTGRESQL_REVISION) \d+", rf"\1 {revision}", HEADER)
     (source / "base/revision.h").write_text(header)
-    with open(backend / "sql/upgrade.sql", "a") as file:
-        file.write(f"IF installed_revision < {revision} THEN ALTER TABLE pawl.leases ADD x int;")
-        file.write("END IF;\n")
+    with open(backend / "sql/steps.sql", "a") as file:
+        file.write(f"IF step = {revision} THEN ALTER TABLE pawl.leases ADD x int; END IF;\n")
 
     inputs = re.search(r"input: files\((.*?)\)", (backend / "meson.build").read_text(), re.S)[1]
     parts = [backend / name for name in re.findall(r"'(.*)'", inputs)]
@@ -531,21 +530,25 @@ def test_upgrade_gives_up_behind_pg_dump_and_names_it(new, next_script):
 
 
 # Guarantees: schema-3
-@pytest.mark.slow
 @on(PostgreSQL)
-@pytest.mark.parametrize("rest", ["SELECT 1", "SELECT pg_sleep(600)"])
-def test_migration_that_does_not_commit_cannot_keep_the_leases_locked(new, next_script, rest):
-    db = new().install()
-    lease, migration = Client(db.url, TTL).acquire(), db.connect()
-    migration("BEGIN")
-    if "pg_sleep" in rest and db("SELECT 1 FROM pg_settings WHERE name = 'transaction_timeout'"):
-        rest = "SELECT pg_sleep(0.5);" * 1200  # This server can also limit many short statements.
-    migration(next_script)
-    migration.send(rest)
+@pytest.mark.parametrize(
+    "setting", ["CONSTRAINTS ALL IMMEDIATE", "session_replication_role = replica"]
+)
+def test_migration_that_has_not_committed_delays_no_lease(new, next_script, setting):
+    """Alembic, for example, runs all pending migrations in one transaction."""
+    db, expected = new().load("0.5"), new().install()
+    expected(next_script)
+    db.fill()
+    migration = db.connect()
+    for statement in "BEGIN", f"SET {setting}", *pawl.install_sql("postgresql"), next_script:
+        migration(statement)
 
-    wait_until(lambda: not db("SELECT 1 FROM pg_locks WHERE mode = 'AccessExclusiveLock'"))
-    lease.verify()
-    assert db.revision()[0][0] == revision_of("postgresql")
+    request = "('held', 'pid=1', 'owner', NULL, 0, '1h', '0', false)::pawl.lease_request"
+    assert db(f"SELECT outcome FROM pawl.lease('renew', ARRAY[{request}], true, 0)") == [("ok",)]
+    assert db("SELECT count(*) FROM pawl.held_leases") == [(2,)]
+    migration("COMMIT")
+    expected.fill()
+    assert db.describe() == expected.describe()
 
 
 @on(PostgreSQL)

@@ -2,7 +2,6 @@
 -- It upgrades an older revision and keeps the data. It does not change a newer revision.
 -- Run it as the role that owns the schema, or is to own it. The owner can repeat it to repair the
 -- schema. For another role that may use fences, it does nothing if the schema is current.
--- An upgrade can lock pawl's tables, so give it a transaction of its own.
 --
 -- The script is a single statement, so nothing runs after a failed check, even in a client that
 -- continues after errors.
@@ -33,7 +32,6 @@ DECLARE
   existing_objects pg_catalog.oid[];
   own_table regclass;
   fence_roles regrole[];
-  blockers text[];
 BEGIN
 
 PERFORM set_config('client_min_messages', 'warning', true);
@@ -101,10 +99,8 @@ END;
 existing_objects := ARRAY(SELECT objid FROM pg_depend
                           WHERE refclassid = 'pg_namespace'::regclass AND refobjid = schema_id);
 
--- The rest of the script is one attempt. If a table is in use, end.sql starts another.
 PERFORM set_config('lock_timeout', @INSTALL_LOCK_TIMEOUT@, true);
-FOR attempt IN 1..@INSTALL_ATTEMPTS@ LOOP
-BEGIN
+-- include attempt_begin.sql
 
 -- Blocks CREATE TRIGGER between the following checks and the commit. It does not block writers.
 FOR own_table IN SELECT oid FROM pg_class

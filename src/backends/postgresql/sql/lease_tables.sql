@@ -8,22 +8,21 @@
 -- not have to remember the last token, so a free row can always be deleted.
 
 -- No indexed column ever changes, so an update stays in its page and needs no VACUUM.
-CREATE TABLE IF NOT EXISTS pawl.leases (
-  name text COLLATE "C" PRIMARY KEY,
-  key bigint NOT NULL, -- of the advisory lock
-  token bigint,
-  since timestamptz NOT NULL DEFAULT now(), -- the time of the last grant
-  expires timestamptz NOT NULL DEFAULT '-infinity', -- the default means released
-  owner text, -- identifies the holder's attempt; '' stands for the rows in pawl.readers
-  holder text, -- see base/holder_info.h
-  waiter text, -- the owner that has claimed the next turn
-  waiter_since timestamptz, -- when that owner began to wait
-  turn_ends timestamptz -- see pawl.lease_admits
-) WITH (fillfactor = 50, vacuum_truncate = false);
+IF to_regclass('pawl.leases') IS NULL THEN
+  CREATE TABLE pawl.leases (
+    name text COLLATE "C" PRIMARY KEY,
+    key bigint NOT NULL, -- of the advisory lock
+    token bigint,
+    since timestamptz NOT NULL DEFAULT now(), -- the time of the last grant
+    expires timestamptz NOT NULL DEFAULT '-infinity', -- the default means released
+    owner text, -- identifies the holder's attempt; '' stands for the rows in pawl.readers
+    holder text, -- see base/holder_info.h
+    waiter text, -- the owner that has claimed the next turn
+    waiter_since timestamptz, -- when that owner began to wait
+    turn_ends timestamptz -- see pawl.lease_admits
+  ) WITH (fillfactor = 50, vacuum_truncate = false);
 
--- If this index included the name, a plan for a tiny table could scan all of it to find a name.
--- CREATE INDEX IF NOT EXISTS would block writers even if the index exists.
-IF to_regclass('pawl.leases_key') IS NULL THEN
+  -- If this index included the name, a plan for a tiny table could scan all of it to find a name.
   CREATE INDEX leases_key ON pawl.leases (key);
 END IF;
 
@@ -41,21 +40,8 @@ CREATE TABLE IF NOT EXISTS pawl.readers (
 
 -- Every role can see who holds a lease, as it can for an advisory lock. A name can contain personal
 -- data, and an owner can be a ticket, so those two columns need the privilege to read the table.
--- OFFSET 0 makes each plan look up the readers by name.
-IF to_regclass('pawl.held_leases') IS NULL OR installed_revision < 3 THEN
-  CREATE OR REPLACE VIEW pawl.held_leases AS
-    SELECT l.key,
-      CASE WHEN may_read THEN l.name END AS name,
-      CASE WHEN may_read THEN coalesce(r.owner, l.owner) END AS owner,
-      coalesce(r.holder, l.holder) AS holder,
-      coalesce(r.token, l.token) AS token,
-      coalesce(r.since, l.since) AS since,
-      coalesce(r.expires, l.expires) AS expires,
-      l.owner = '' AS shared
-    FROM pawl.leases l LEFT JOIN LATERAL
-        (SELECT * FROM pawl.readers WHERE name = l.name AND l.owner = '' OFFSET 0) r ON true,
-      (SELECT has_table_privilege('pawl.leases'::regclass, 'SELECT')) caller (may_read)
-    WHERE coalesce(r.expires, l.expires) > statement_timestamp();
+IF to_regclass('pawl.held_leases') IS NULL THEN
+  -- include held_leases.sql
 END IF;
 
 -- Returns the holders of one key's leases. The setting is explained at pawl.lease.

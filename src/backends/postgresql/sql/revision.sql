@@ -6,6 +6,30 @@ CREATE TABLE IF NOT EXISTS pawl.meta (
   oldest_client integer NOT NULL
 );
 
+-- An altered table stays locked until the commit, and no lease can be renewed meanwhile. A migration
+-- tool can run other work for minutes before it commits. The tables are therefore altered by a
+-- deferred trigger, which the server runs as part of the commit. An error there rolls back the whole
+-- transaction.
+CREATE OR REPLACE FUNCTION pawl.alter_tables() RETURNS trigger LANGUAGE plpgsql
+SET search_path = pg_catalog, pg_temp SET client_min_messages = warning
+SET lock_timeout = @INSTALL_LOCK_TIMEOUT@ AS $$
+BEGIN
+  -- include attempt_begin.sql
+  FOR step IN OLD.revision + 1..NEW.revision LOOP
+    -- include steps.sql
+  END LOOP;
+  -- include attempt_end.sql
+  RETURN NULL;
+END $$;
+
+IF NOT EXISTS (SELECT FROM pg_trigger
+               WHERE tgrelid = 'pawl.meta'::regclass AND tgname = 'alter_tables') THEN
+  CREATE CONSTRAINT TRIGGER alter_tables AFTER UPDATE OF revision ON pawl.meta
+    INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION pawl.alter_tables();
+  ALTER TABLE pawl.meta ENABLE ALWAYS TRIGGER alter_tables; -- whatever session_replication_role is
+END IF;
+SET CONSTRAINTS pawl.alter_tables DEFERRED;
+
 INSERT INTO pawl.meta AS meta (revision, oldest_client)
   VALUES (@POSTGRESQL_REVISION@, @POSTGRESQL_OLDEST_CLIENT@)
   ON CONFLICT (one) DO UPDATE

@@ -21,7 +21,7 @@ BEGIN
 
   BEGIN
     is_free := pawl.outwait_lease(key, shared, deadline);
-  EXCEPTION WHEN query_canceled THEN
+  EXCEPTION WHEN lock_not_available OR query_canceled THEN
     NULL;
   END;
 

@@ -1,5 +1,5 @@
--- Brings the objects of an older revision into the shape that the other files expect. They then
--- create what is missing, and replace the functions. See docs/internals/schemas.md.
+-- Brings revision 1 into the shape that the other files expect. Its clients are excluded, so these
+-- changes need not wait for the commit as those in steps.sql do.
 -- Input: installed_revision, which is NULL before the first installation.
 IF installed_revision < 2 THEN
   IF (SELECT layout FROM pawl.meta) <> 9 THEN
@@ -24,12 +24,4 @@ IF installed_revision < 2 THEN
     DROP FUNCTION pawl.fence, pawl.fence_check, pawl.fence_raise, pawl.fence_refusal,
       pawl.fence_refuse, pawl.fence_step, pawl.seal;
   END IF;
-END IF;
-
-IF installed_revision < 3 THEN
-  -- lease_tables.sql replaces the view. Its readers lock it before its tables, and so does this.
-  IF to_regclass('pawl.held_leases') IS NOT NULL THEN
-    LOCK TABLE pawl.held_leases;
-  END IF;
-  ALTER TABLE pawl.leases DROP CONSTRAINT IF EXISTS leases_key_name_key;
 END IF;
