@@ -1,5 +1,5 @@
 /* Replaces functions of libc in the process of pytest, for faults that no proxy can cause. The
- * script `run` preloads this library, and libpawl.py sets its variables. The program `calls` links
+ * script `run` preloads this library, and libpawl.py sets its variables. The contract suite links
  * it for the slow clock. */
 #include "os/clock.h"
 #include <dlfcn.h>

@@ -55,7 +55,9 @@ static void test_threads_and_async_callers_share_a_client(void **state) {
     call_expect_events(client, CALLERS, PAWL_EVENT_GRANTED, PAWL_OK);
     call_await_entries(client, NULL, CALLERS);
 
+    fixture_set_clock_slow(true); /* An asynchronous release is given up after 5 s. */
     release_all(client, locks);
+    fixture_set_clock_slow(false);
     call_await_entries(client, NULL, 0);
     pawl_close(client);
 }

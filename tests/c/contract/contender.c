@@ -306,6 +306,7 @@ int case_teardown(void **state) {
     pawl_error error = PAWL_ERROR_INIT;
 
     fixture_set_clock_stopped(false);
+    fixture_set_clock_slow(false);
     while (suite->contenders) {
         struct contender *contender = suite->contenders;
         if (contender->conn)

@@ -31,9 +31,13 @@ struct fixture {
 
 extern const struct fixture fixtures[]; /* The last entry has no name. */
 
-/* A waiter loses its position after 500 ms of its turn on Redis, and after 1 s on PostgreSQL. The
- * clock of these servers therefore stops when a contender queues. It runs again during advance_ms
- * and after the test. This has no effect on other fixtures. */
+/* Makes the clock of all clients run ten times slower, or lets it catch up again. Use it where a
+ * limit inside pawl is not the subject of the test, and a busy machine could exceed that limit. */
+void fixture_set_clock_slow(bool slow);
+
+/* A waiter loses its position after 500 ms of its turn on Redis, and after 1 s on PostgreSQL. When
+ * a contender queues, the clock of these servers therefore stops, and that of the clients becomes
+ * slow. Both catch up during advance_ms and after the test. Other fixtures are not affected. */
 void fixture_set_clock_stopped(bool stopped);
 
 #define TTL_MS 60000
