@@ -440,12 +440,13 @@ static void check_lease(struct supervisor *self) {
     int64_t now = clock_now_ns();
     bool expiring = now >= deadlines_shutdown_ns(self->run, atomic_load(&self->shared->safe_ns));
     bool frontend_gave_up = !shutting_down(self) && atomic_load(&self->shared->terminated);
-    if (!held && self->shared->result.stopped_ms) {
+    pawl_error loss = PAWL_ERROR_INIT;
+    if (!held) pawl_explain(self->lock, &loss);
+
+    if (!held && loss.reason == PAWL_LOST_EXPIRED && self->shared->result.stopped_ms) {
         snprintf(text, sizeof text, "the supervisor process (pid %d) was stopped", (int)getpid());
         handle_loss(self, METRICS_LOST_SUPERVISOR, text);
     } else if (!held) {
-        pawl_error loss = PAWL_ERROR_INIT;
-        pawl_explain(self->lock, &loss);
         handle_loss(self, loss.reason, loss.message + strlen(PAWL_LOST_PREFIX));
     } else if (expiring || frontend_gave_up) {
         handle_loss(self, PAWL_LOST_EXPIRED, *text ? text : "no renewal was confirmed in time");

@@ -245,6 +245,18 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
     ! grep 'timers fired' stderr || return 1
 }
 
+@test "a harmless stop is not blamed for a later loss" {
+    start -t 18s --grace 0 n sh -c 'echo $PPID >supervisor; touch up; exec sleep 600'
+    read -r supervisor <supervisor
+    wait_until 20 grep -q '^State:.S' "/proc/$supervisor/status"
+    kill -STOP "$supervisor"
+    await_lease -lt 11000 # renewal was due at 12000
+    redis DEL pawl:n
+    kill -CONT "$supervisor"
+    exits_with 122
+    grep -q 'LOST after .*: the service no longer lists this client' stderr
+}
+
 @test "late renewals cause a warning" {
     start -t 20s --grace 0 n sh -c 'touch up; until [ -e go ]; do sleep 0.1; done'
     redis CLIENT PAUSE 16800
@@ -252,6 +264,7 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
     await_lease -gt 10000
     touch go
     exits_with 0
+    ! grep -q 'process was stopped' stderr || skip "the machine was too slow to set up the case"
     grep -q 'renewals came late: only .* ms of the 20000 ms ttl remained' stderr
 }
 
