@@ -31,11 +31,15 @@ def pytest_configure(config):
 
     process.forget_libpq_variables()
     os.environ["ETCDCTL_API"] = "3"
+    os.environ["ETCD_UNSAFE_NO_FSYNC"] = "true"  # A busy disk would delay each write for seconds.
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(most, 65536), most))
     for number in signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT:  # Clean up as after Ctrl-C.
         if signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, signal.default_int_handler)
+    for number in signal.SIGINT, signal.SIGHUP, signal.SIGQUIT:
+        if signal.getsignal(number) == signal.SIG_IGN:  # Programs would inherit this.
+            signal.signal(number, lambda *_: None)
 
 
 def pytest_collection(session):
