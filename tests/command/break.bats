@@ -111,7 +111,7 @@ watch() {
 }
 
 @test "run reports that another program has overwritten its lock" {
-    PAWL_BIN=$PATIENT_PAWL start -t 6s --on-lost kill n sh -c 'touch up; exec sleep 600'
+    PAWL_BIN=$PATIENT_PAWL start -t 9s --on-lost kill n sh -c 'touch up; exec sleep 600'
     redis-cli -p "$PAWL_TEST_REDIS_PORT" SET pawl:n theirs PX 600000
     wait_until 30 grep 'now held by another program; ' stderr
 }

@@ -69,11 +69,10 @@ masked() {
 }
 
 @test "the demo uses colors only on a terminal and respects NO_COLOR" {
-    command -v script >/dev/null || skip "needs script(1)"
-    run -0 env TERM=xterm script -qec "'$PAWL_BIN' demo" /dev/null
+    TERM=xterm run -0 in_terminal "'$PAWL_BIN' demo"
     assert_output_contains $'\e[32mREFUSED\e[0m'
     assert_output_contains $'\e[31maccepted\e[0m'
-    run -0 env TERM=xterm NO_COLOR=1 script -qec "'$PAWL_BIN' demo" /dev/null
+    TERM=xterm NO_COLOR=1 run -0 in_terminal "'$PAWL_BIN' demo"
     [[ $output != *$'\e['* ]]
     run -0 pawl demo
     [[ $output != *$'\e['* ]]

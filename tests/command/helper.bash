@@ -43,6 +43,13 @@ wait_until() {
     done
 }
 
+# Runs a shell command in a terminal. script(1) would stop itself for good if the command is paused.
+in_terminal() {
+    /usr/bin/python3 -c '
+import os, pty, sys
+sys.exit(os.waitstatus_to_exitcode(pty.spawn(["sh", "-c", sys.argv[1]])))' "$1" </dev/null
+}
+
 now_ms() { date +%s%3N; }
 has_exited() { [ ! -e "/proc/$1" ]; }
 has_waiter() { pawl who --json "$@" | jq -e '.waiters | length == 1'; }

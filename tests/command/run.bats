@@ -201,17 +201,17 @@ release_holder() { touch free; wait "$pid"; pid=; }
 
 @test "on a terminal, a busy lock prints one line that names the holder" {
     start_holder n
-    run -0 script -qec "$PAWL run -n n true; echo code \$?" /dev/null
+    run -0 in_terminal "$PAWL run -n n true; echo code \$?"
     [ "${#lines[@]}" = 2 ]
     [[ ${lines[0]} == "pawl: n: "*"held by sh (pid "* ]]
     [[ ${lines[1]} == "code 123"* ]]
-    run -0 script -qec "$PAWL run -q -n n true; echo code \$?" /dev/null
+    run -0 in_terminal "$PAWL run -q -n n true; echo code \$?"
     [ "${#lines[@]}" = 1 ]
 }
 
 @test "the status line is truncated to the width of the terminal" {
     start_holder n
-    script -qec "stty cols 56; $PAWL run n true" /dev/null >screen 3>&- &
+    in_terminal "stty cols 56; $PAWL run n true" >screen 3>&- &
     waiter=$!
     wait_until 60 grep 'held by sh' screen
     release_holder

@@ -27,9 +27,9 @@ setup() { pawl_setup; }
 @test "help has no escape sequences in a pipe or with NO_COLOR" {
     run -0 pawl --help
     [[ $output != *$'\e'* ]]
-    run -0 env TERM=xterm script -qec "$PAWL_BIN --help" /dev/null
+    TERM=xterm run -0 in_terminal "$PAWL_BIN --help"
     assert_output_contains $'\e[1m'
-    run -0 env TERM=xterm NO_COLOR=1 script -qec "$PAWL_BIN --help" /dev/null
+    TERM=xterm NO_COLOR=1 run -0 in_terminal "$PAWL_BIN --help"
     [[ $output != *$'\e'* ]]
 }
 

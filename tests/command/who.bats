@@ -165,7 +165,7 @@ has_waiters() { pawl who --json "$1" | jq -e ".waiters | length == $2"; }
 
 @test "ls prints a header on a terminal" {
     hold n
-    run -0 script -qec "$PAWL_BIN ls" /dev/null
+    run -0 in_terminal "$PAWL_BIN ls"
     [[ ${lines[0]} =~ ^NAME\ +TOKEN\ +HELD-BY\ +FOR\ +LEFT\ +WAITING ]]
     [[ ${lines[1]} =~ ^n\  ]]
 }

@@ -14,10 +14,11 @@ import subprocess
 import time
 
 import pytest
-from harness.process import BUILD, PAWL, SOURCE
+from harness.process import BUILD, PAWL, SOURCE, defer
 from harness.servers import Redis, Redlock
 
 OUTPUT_TIMEOUT_S = 20.0
+STALL_WARNING = r"pawl: .*: (timers fired .*late|renewals came .*late|.* process was stopped for)"
 COMPILERS = ["cc", "-std=c11"], ["g++", "-std=c++11", "-xc++"]
 
 
@@ -109,12 +110,7 @@ class Shell:
                 for line in actual
                 if not re.match(r"\[\d+\]|.*line \d+: +\d+ (Killed|Terminated)", line)
             ]
-            # Ignore the warnings that a stalled machine causes.
-            actual = [
-                line
-                for line in actual
-                if not re.match(r"pawl: .*: (timers fired|renewals came) .*late", line)
-            ]
+            actual = [line for line in actual if not re.match(STALL_WARNING, line)]
             return [mask(line) for line in actual if line.strip()]
 
         text = self.read(lambda text: end_marker in text and lines(text) == expected)
@@ -167,10 +163,10 @@ def test_examples_match_the_page(page, directory, monkeypatch):
 
     (directory := directory / "home").mkdir()
     shell = Shell(str(directory))
+    defer(shell.end)
     for block in blocks(text, "console"):
         for command, expected in steps(block):
             assert shell.run(command, expected) == expected, command
-    shell.end()
 
     for compiler, program in itertools.product(COMPILERS, blocks(text, "c")):
         if program[0].startswith("#include"):
