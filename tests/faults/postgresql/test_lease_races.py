@@ -64,13 +64,6 @@ def test_lease_that_expires_while_it_is_prolonged_is_not_granted(db, operation, 
     with pytest.raises(Unreachable, match="another transaction has locked"):
         direct.acquire(wait=0)
     db.connect().fails(TRY_LOCK, "53W01", "locked lease")
-
-
-def test_held_lease_is_busy_although_its_locked_row_takes_no_claim(db):
-    db(request("acquire", "A"))
-    begin(db, "SELECT true FROM pawl.leases FOR UPDATE")
-    starving = request("acquire", "B").replace("'0', False", "'1 h', False")
-    assert db(starving) == 0
     rival = db.connect()
     db.start_blocked(rival, request("acquire", "C"))
     change("COMMIT")
@@ -100,6 +93,13 @@ def test_session_that_waits_for_a_locked_row_is_not_taken_for_a_holder(db):
     with pytest.raises(Unreachable, match="another transaction has locked"):
         Client(db.url).acquire(wait=0)
     db.connect().fails(TRY_LOCK, "53W01", "locked lease")
+
+
+def test_held_lease_is_busy_although_its_locked_row_takes_no_claim(db):
+    db(request("acquire", "A"))
+    begin(db, "SELECT true FROM pawl.leases FOR UPDATE")
+    starving = request("acquire", "B").replace("'0', False", "'1 h', False")
+    assert db(starving) == 0
 
 
 @pytest.mark.parametrize("is_new", [True, False])
