@@ -36,9 +36,19 @@ check_binding() (
         [ "$language" != java ] || export JAVA_HOME=$prefix/lib/jvm
     fi
 
+    # shellcheck disable=SC2046 # a list of names
+    need_packages $(toolchain_packages "$language") || exit
+    [ "$language" != go ] || pkg-config --exists sqlite3 || need_packages libsqlite3-dev || exit
+
     env -C "bindings/$language" timeout --foreground -k 60 "${CHECK_LIMIT:-3600}" \
-        "${with_servers[@]}" sh -c "$initialize && ./check" </dev/null
+        "$PWD/tests/harness/isolate" "${with_servers[@]}" sh -c "$initialize && ./check" </dev/null
 )
+
+# The runtimes leave files in the temporary directory. A server may run as another user.
+TMPDIR=$(mktemp -d)
+trap 'rm -rf "$TMPDIR"' EXIT
+chmod 1777 "$TMPDIR"
+export TMPDIR MAVEN_OPTS="-Duser.home=$HOME ${MAVEN_OPTS:-}" # isolate changes the passwd entry
 
 bindings/build-libpawl >/dev/null
 summaries=()

@@ -4,16 +4,21 @@
 
 build_packages=(gcc libc6-dev meson ninja-build pkg-config libhiredis-dev libjansson-dev
     libnghttp2-dev libpq-dev libprotobuf-c-dev libssl-dev protobuf-c-compiler python3)
-quick_packages=("${build_packages[@]}" clang-format-19 shellcheck g++ libcmocka-dev lua-check tzdata
-    libmariadb3 python3-jinja2 python3-psycopg python3-pymysql python3-pytest python3-pytest-xdist
-    python3-redis python3-venv)
-test_packages=("${quick_packages[@]}" acl bats curl iproute2 jq mandoc openssl procps python3-dev
-    python3-etcd3gw python3-flask strace util-linux
-    clang-tidy-19 etcd-client etcd-server mariadb-client-core mariadb-server-core nutcracker
-    pgbouncer pgpool2 postgresql redis-sentinel redis-server redis-tools)
-full_packages=("${test_packages[@]}" chromium clang cmake doxygen fish galera-4 maven musl-tools
-    prometheus prometheus-node-exporter runsc spin xz-utils zsh)
-fuzz_packages=("${quick_packages[@]}" clang libclang-rt-dev)
+quick_packages=("${build_packages[@]}" libcmocka-dev libmariadb3 python3-jinja2 python3-psycopg
+    python3-pymysql python3-pytest python3-pytest-xdist python3-redis tzdata util-linux)
+server_packages=("${quick_packages[@]}" etcd-client etcd-server jq mariadb-client-core
+    mariadb-server-core openssl pgbouncer postgresql redis-server)
+test_packages=("${server_packages[@]}" acl bats curl g++ iproute2 mandoc nutcracker procps
+    python3-dev python3-etcd3gw python3-flask redis-tools)
+
+# ./check adds these to one of the lists above.
+lint_packages=(clang-format-19 python3-venv)
+slow_lint_packages=(clang-tidy-19 g++ lua-check shellcheck)
+slow_packages=(pgpool2)
+full_packages=(chromium clang cmake doxygen fish galera-4 maven musl-tools prometheus
+    prometheus-node-exporter runsc spin xz-utils zsh)
+
+fuzz_packages=("${build_packages[@]}" clang libclang-rt-dev libcmocka-dev libmariadb3 tzdata)
 release_packages=(bison bzip2 curl flex gcc make ninja-build perl pkg-config protobuf-c-compiler
     python3-venv)
 release_test_packages=(bubblewrap git gpg gpg-agent llvm mmdebstrap)
@@ -35,13 +40,14 @@ missing_packages() {
     command -v dpkg-query >/dev/null || return 0
 
     local states package
+    [ $# -gt 0 ] || return 0
     states=$(dpkg-query -W -f '${Package} ${db:Status-Status}\n' "$@" 2>/dev/null) || true
     for package; do
         [[ $'\n'$states == *$'\n'"$package installed"* ]] || echo "$package"
     done
 }
 
-# PACKAGE...: installs packages without starting their services.
+# PACKAGE...: installs packages without starting or enabling their services.
 apt_install() (
     sudo=()
     if [ "$(id -u)" != 0 ]; then
@@ -53,23 +59,27 @@ apt_install() (
         [ -t 0 ] || sudo+=(-n)
     fi
 
-    # Debian starts a service on installation unless policy-rc.d forbids it. Tests set PAWL_POLICY.
-    policy=${PAWL_POLICY:-/usr/sbin/policy-rc.d}
-    if [ ! -e "$policy" ]; then
-        trap '"${sudo[@]}" rm -f "$policy"' EXIT
-        trap 'exit 130' INT
-        trap 'exit 143' TERM
-        printf '#!/bin/sh\nexit 101\n' | "${sudo[@]}" tee "$policy" >/dev/null &&
-            "${sudo[@]}" chmod 755 "$policy"
+    # The second test fails if root cannot run programs in the clone, as on some NFS mounts.
+    wrappers=$(cd "${BASH_SOURCE[0]%/*}/no-services" && pwd)
+    if [[ $wrappers == *:* ]] || ! "${sudo[@]}" "$wrappers/invoke-rc.d"; then
+        say "pawl: cannot use $wrappers to keep services disabled. As root: apt-get install $*"
+        exit 1
     fi
 
-    apt_get() {
-        "${sudo[@]}" env DEBIAN_FRONTEND=noninteractive apt-get -q -y \
-            -o DPkg::Lock::Timeout=300 -o Acquire::Retries=3 "$@" </dev/null >&2
-    }
-    if ! apt_get install --no-install-recommends "$@"; then
-        apt_get update && apt_get install --no-install-recommends "$@"
+    apt_get=(env DEBIAN_FRONTEND=noninteractive apt-get -q -y -o DPkg::Lock::Timeout=300
+        -o Acquire::Retries=3 -o "DPkg::Path=$wrappers:/usr/sbin:/usr/bin:/sbin:/bin")
+    install=("${apt_get[@]}" install --no-install-recommends "$@")
+    exec </dev/null >&2
+    if ! "${sudo[@]}" "${install[@]}" --download-only; then
+        "${sudo[@]}" "${apt_get[@]}" update && "${sudo[@]}" "${install[@]}" --download-only || exit
     fi
+
+    # An interrupted installation would have to be completed with dpkg --configure, which enables
+    # the services. So apt-get gets its own session, and does not write to the terminal.
+    say "pawl: installing; this continues if you interrupt it, and starts or enables no service"
+    # shellcheck disable=SC2016 # for the inner shell
+    "${sudo[@]}" setsid --fork --wait sh -c 'log=$("$@" 2>&1) || { echo "$log"; exit 1; }' sh \
+        "${install[@]}"
 )
 
 # PACKAGE...: installs the packages that are missing. On a terminal it asks first.
@@ -86,6 +96,19 @@ need_packages() {
     apt_install "${missing[@]}"
 }
 
+# python|node|java|go: prints the packages that a binding needs, unless PATH has another toolchain.
+toolchain_packages() {
+    case $1 in
+    python) echo python3-dev python3-venv ;;
+    node) command -v npm >/dev/null || echo nodejs npm libnode-dev ;;
+    java)
+        command -v javac >/dev/null || echo default-jdk-headless
+        command -v mvn >/dev/null || echo maven
+        ;;
+    go) command -v go >/dev/null || echo golang-go ca-certificates ;;
+    esac
+}
+
 # Installs build-lint/bin/ruff from PyPI, because Debian 12 has no package of it.
 need_ruff() { need_python_package build-lint ruff 0.14.0; }
 
@@ -94,6 +117,7 @@ need_python_package() (
     exec 9>"$1.lock" && flock 9
     ! compgen -G "$1/lib/*/site-packages/$2-$3.dist-info" >/dev/null || exit 0
 
+    say "pawl: installing $2 $3 from PyPI into $1"
     need_packages python3-venv && python3 -m venv "$1" &&
         "$1/bin/pip" install --quiet --disable-pip-version-check "$2==$3" >&2
 )
@@ -125,6 +149,7 @@ conda_packages() (
 
     if [ "$(cat "$prefix/specs" 2>/dev/null)" != "$*" ]; then
         command -v micromamba >/dev/null || exit 77
+        say "pawl: installing $* from conda-forge into $prefix"
         rm -rf "$prefix"
         timeout 300 micromamba create -q -y -p "$prefix" --override-channels -c conda-forge "$@" \
             </dev/null >&2 || exit 1
@@ -187,7 +212,8 @@ build() (
     fi
 
     if ! ninja --quiet -C "$dir" </dev/null >"$log" 2>&1; then
-        sed -n '/ERROR:/p; /^FAILED/,$p' "$log" | head -n 200 >&2
+        say "pawl: the build failed; the end of $log follows"
+        tail -n 200 "$log" >&2
         exit 1
     fi
 )

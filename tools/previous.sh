@@ -18,7 +18,7 @@ done
 [ -n "${deployments[*]}" ] ||
     deployments=(file redis redlock postgresql postgresql-leases mysql etcd kubernetes)
 
-need_packages "${test_packages[@]}" || exit 125
+need_packages "${server_packages[@]}" || exit 125
 tree=$PWD/build-previous/$commit
 if [ ! -d "$tree" ]; then
     rm -rf "$tree.new"

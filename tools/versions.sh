@@ -18,7 +18,6 @@ fi
 use_redis() {
     prefix=$(conda_packages "redis-$1" "redis-server=$1")
     ln -sf -t "$bin" "$prefix"/bin/redis-{server,cli}
-    ln -sf redis-server "$bin/redis-sentinel"
     redis-server --version | grep -F " v=$1."
     backends=(--backend redis --backend redlock)
 }
@@ -26,7 +25,6 @@ use_redis() {
 use_valkey() {
     prefix=$(conda_packages "valkey-$1" "valkey-server=$1")
     ln -sf "$prefix/bin/valkey-server" "$bin/redis-server"
-    ln -sf redis-server "$bin/redis-sentinel"
     redis-server --version | grep -F " v=$1."
     backends=(--backend redis --backend redlock)
 }

@@ -318,7 +318,7 @@
             <configuration>
               <classesDirectory>${project.build.directory}/${project.build.finalName}.jar</classesDirectory>
               <reportsDirectory>${env.PAWL_TEST_OUT}</reportsDirectory>
-              <argLine>-Xcheck:jni -XX:TieredStopAtLevel=1</argLine>
+              <argLine>-Xcheck:jni -XX:TieredStopAtLevel=1 -Djava.io.tmpdir=${env.TMPDIR}</argLine>
               <!-- ShedLock's random names would use up the 100 classes of the metrics. -->
               <runOrder>alphabetical</runOrder>
               <forkedProcessTimeoutInSeconds>600</forkedProcessTimeoutInSeconds>

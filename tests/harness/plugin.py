@@ -2,7 +2,10 @@
 
 import os
 import resource
+import shutil
 import signal
+import tempfile
+import threading
 from types import SimpleNamespace
 
 import pytest
@@ -22,9 +25,13 @@ def pytest_addoption(parser):
     parser.addoption("--summary", metavar="FILE", help="write the numbers of cases to this file")
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_configure(config):
     if not hasattr(config, "workerinput"):
         config.pluginmanager.register(Summary(config.option.summary))
+        if not config.option.basetemp:  # pytest would keep the directories of the last three runs.
+            path = config.option.basetemp = f"{tempfile.gettempdir()}/pawl-{os.urandom(6).hex()}"
+            config.add_cleanup(lambda: shutil.rmtree(path, ignore_errors=True))
 
     if config.args_source != pytest.Config.ArgsSource.ARGS:
         config.args = [str(config.rootpath)]
@@ -34,12 +41,16 @@ def pytest_configure(config):
     os.environ["ETCD_UNSAFE_NO_FSYNC"] = "true"  # A busy disk would delay each write for seconds.
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(most, 65536), most))
-    for number in signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT:  # Clean up as after Ctrl-C.
-        if signal.getsignal(number) != signal.SIG_IGN:
-            signal.signal(number, signal.default_int_handler)
-    for number in signal.SIGINT, signal.SIGHUP, signal.SIGQUIT:
-        if signal.getsignal(number) == signal.SIG_IGN:  # Programs would inherit this.
-            signal.signal(number, lambda *_: None)
+
+    # Clean up as after Ctrl-C. A worker of xdist may run in another thread, which cannot do that.
+    # Its servers and files are still removed when it is killed.
+    if threading.current_thread() is threading.main_thread():
+        for number in signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT:  # Clean up as after Ctrl-C.
+            if signal.getsignal(number) != signal.SIG_IGN:
+                signal.signal(number, signal.default_int_handler)
+        for number in signal.SIGINT, signal.SIGHUP, signal.SIGQUIT:
+            if signal.getsignal(number) == signal.SIG_IGN:  # Programs would inherit this.
+                signal.signal(number, lambda *_: None)
 
 
 def pytest_collection(session):
@@ -105,8 +116,9 @@ def service(request, backend):
 
 
 @pytest.fixture(autouse=True)
-def _scope():
+def _scope(monkeypatch):
     with process.scope():
+        monkeypatch.setenv("TMPDIR", str(process.public_directory()))
         yield
 
 

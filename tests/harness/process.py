@@ -72,6 +72,21 @@ def temporary_directory():
     return path
 
 
+def public_directory():
+    """Return a replacement for /tmp. The janitor removes what a dying process still adds to it."""
+    path = Path(tempfile.mkdtemp(prefix=_janitor()[0]))
+    path.chmod(0o1777)
+    defer(functools.partial(shutil.rmtree, path, ignore_errors=True))
+    return path
+
+
+def short_path():
+    """Return a path for a program's temporary directory. Each process has only one such path."""
+    path = Path(tempfile.gettempdir(), f"{_janitor()[0]}-0")
+    defer(functools.partial(run, "rm", "-rf", path, check=False))
+    return path
+
+
 def reserve_port():
     """Return a port below the ephemeral range, which no outgoing connection can take.
 

@@ -39,32 +39,65 @@ install_stubs() { # UID
     mkdir -p "$BATS_TEST_TMPDIR/bin"
     cd "$BATS_TEST_TMPDIR/bin"
     printf '#!/bin/sh\nshift 2\nfor p; do case $p in alpha|beta) ;; *) echo "$p installed" ;; esac; done\n' >dpkg-query
-    printf '#!/bin/sh\necho "apt-get $*; policy $([ -x "$PAWL_POLICY" ] && "$PAWL_POLICY"; echo $?)" >>"%s/calls"\n' "$BATS_TEST_TMPDIR" >apt-get
+    printf '#!/bin/sh\necho "apt-get $*" >>"%s/calls"\n' "$BATS_TEST_TMPDIR" >apt-get
     printf '#!/bin/sh\necho "sudo $*" >>"%s/calls"\n[ "$1" != -n ] || shift\nexec "$@"\n' "$BATS_TEST_TMPDIR" >sudo
     printf '#!/bin/sh\necho %s\n' "$1" >id
     chmod +x ./*
-    export PATH="$BATS_TEST_TMPDIR/bin:$PATH" PAWL_POLICY="$BATS_TEST_TMPDIR/policy-rc.d"
+    export PATH="$BATS_TEST_TMPDIR/bin:$PATH"
     : >"$BATS_TEST_TMPDIR/calls"
 }
 
-@test "packages: missing packages are installed under a temporary policy that starts no services" {
+@test "packages: missing packages are named, downloaded, and installed with the wrappers" {
     install_stubs 0
-    run bash -c '. "$SOURCE/tools/packages.sh"; need_packages gcc alpha make beta </dev/null'
-    echo "$output"
-    cat "$BATS_TEST_TMPDIR/calls"
-    [ "$status" = 0 ]
-    [[ "$output" == *"needs these Debian packages: alpha beta"* ]]
-    grep -q 'apt-get .*install --no-install-recommends alpha beta; policy 101$' "$BATS_TEST_TMPDIR/calls"
-    [ "$(wc -l <"$BATS_TEST_TMPDIR/calls")" = 1 ]
-    [ ! -e "$PAWL_POLICY" ]
+    run -0 bash -c '. "$SOURCE/tools/packages.sh"; need_packages gcc alpha make beta </dev/null'
+    [[ ${lines[0]} == *"needs these Debian packages: alpha beta" ]]
+
+    mapfile -t calls <"$BATS_TEST_TMPDIR/calls"
+    [ "${#calls[@]}" = 2 ]
+    [[ ${calls[0]} == *" alpha beta --download-only" ]]
+    [[ ${calls[1]} == *"DPkg::Path=$SOURCE/tools/no-services:"*" --no-install-recommends alpha beta" ]]
 }
 
-@test "packages: an existing policy-rc.d is left unchanged" {
+@test "packages: the wrappers record a service as disabled, and start nothing" {
+    cd "$BATS_TEST_TMPDIR"
+    for name in deb-systemd-helper update-rc.d deb-systemd-invoke invoke-rc.d pg_createcluster; do
+        printf '#!/bin/sh\necho %s "$@"\n' $name >$name
+        chmod +x $name
+    done
+
+    run -0 env PATH="$SOURCE/tools/no-services:$PWD" /bin/sh -ec '
+        deb-systemd-helper --quiet was-enabled a.service
+        deb-systemd-helper enable a.service
+        update-rc.d a defaults
+        deb-systemd-invoke start a.service
+        invoke-rc.d a start
+        pg_createcluster 15 main'
+    [ "${#lines[@]}" = 3 ]
+    [ "${lines[0]}" = "deb-systemd-helper --quiet was-enabled a.service" ]
+    [ "${lines[1]}" = "deb-systemd-helper update-state a.service" ]
+    [ "${lines[2]}" = "update-rc.d a defaults-disabled" ]
+}
+
+@test "packages: a signal to the process group does not interrupt dpkg" {
     install_stubs 0
-    echo theirs >"$PAWL_POLICY"
-    run bash -c '. "$SOURCE/tools/packages.sh"; need_packages alpha </dev/null'
-    [ "$status" = 0 ]
-    [ "$(cat "$PAWL_POLICY")" = theirs ]
+    cat >apt-get <<'END'
+#!/bin/bash
+[[ $* != *--download-only ]] || exit 0
+kill -TERM -- "-$GROUP" && echo "the rest of the installation" && touch finished
+END
+    run setsid --wait bash -c 'export GROUP=$$; . "$SOURCE/tools/packages.sh"; need_packages alpha </dev/null'
+    [ "$status" != 0 ]
+    [ -e finished ]
+}
+
+@test "a failed build shows its error" {
+    cd "$BATS_TEST_TMPDIR"
+    mkdir build
+    touch meson_options.txt
+    printf ' %s' "$(cksum <meson_options.txt)" >build/options
+    echo 'build all: phony missing-program' >build/build.ninja
+    run -1 bash -c '. "$SOURCE/tools/packages.sh"; build build'
+    [[ $output == *"ninja: error: 'missing-program'"* ]]
 }
 
 @test "packages: a non-root user without a terminal uses sudo -n" {
@@ -73,7 +106,6 @@ install_stubs() { # UID
     cat "$BATS_TEST_TMPDIR/calls"
     [ "$status" = 0 ]
     grep -q '^sudo -n .*apt-get .*install .* alpha$' "$BATS_TEST_TMPDIR/calls"
-    [ ! -e "$PAWL_POLICY" ]
 }
 
 @test "packages: without root or sudo, the install command is printed" {
@@ -94,13 +126,13 @@ install_stubs() { # UID
 
 @test "packages: a failed install is retried once after apt-get update" {
     install_stubs 0
-    printf '#!/bin/sh\necho "$*" >>"%s/calls"\ncase "$*" in *update*) : >"%s/updated" ;; *) [ -e "%s/updated" ] ;; esac\n' \
+    printf '#!/bin/sh\necho "$*" >>"%s/calls"\ncase "$*" in *" update") : >"%s/updated" ;; *) [ -e "%s/updated" ] ;; esac\n' \
         "$BATS_TEST_TMPDIR" "$BATS_TEST_TMPDIR" "$BATS_TEST_TMPDIR" >"$BATS_TEST_TMPDIR/bin/apt-get"
     run bash -c '. "$SOURCE/tools/packages.sh"; need_packages alpha </dev/null'
     cat "$BATS_TEST_TMPDIR/calls"
     [ "$status" = 0 ]
-    [ "$(grep -c install "$BATS_TEST_TMPDIR/calls")" = 2 ]
-    [ "$(grep -c update "$BATS_TEST_TMPDIR/calls")" = 1 ]
+    [ "$(grep -c " install " "$BATS_TEST_TMPDIR/calls")" = 3 ]
+    [ "$(grep -c " update$" "$BATS_TEST_TMPDIR/calls")" = 1 ]
 }
 
 @test "packages: apt-get is not called if nothing is missing" {

@@ -1,5 +1,6 @@
 """The harness leaves no process or directory behind, however a run ends."""
 
+import json
 import os
 import signal
 import subprocess
@@ -79,6 +80,16 @@ def test_signal_ends_all_processes_and_removes_all_files(name, directory):
     assert name == "KILL" or not any(temporary.iterdir())
     wait_until(lambda: len(readable(exits, 0)) == len(exits))  # One of them removes the files.
     assert not any(temporary.iterdir())
+
+
+def test_default_directories_are_not_those_of_the_machine(monkeypatch):
+    if not Path("/run/pawl-tests").exists():
+        pytest.skip("needs root or user namespaces")
+    monkeypatch.delenv("PAWL_URL", raising=False)
+    holder = process.run(process.PAWL, "run", "own", process.PAWL, "who", "--json", "own")
+    url = json.loads(holder)["url"]
+
+    assert process.run("stat", "-f", "-c", "%T", url.removeprefix("file:")) == "tmpfs\n"
 
 
 def test_missing_server_is_a_skip_and_a_failing_one_shows_its_log(directory, monkeypatch):
