@@ -10,7 +10,6 @@ setup() {
 }
 
 @test "a login shell, env -i, cron, another home and a private /tmp all use the same lock" {
-    [[ $PAWL != /tmp/* ]] || skip "the build is under /tmp, which this test hides"
     cat >same-lock <<'EOF'
 mount -t tmpfs tmpfs /var/lib || exit 77
 cd /
@@ -27,7 +26,8 @@ expect_busy() {
 expect_busy "env -i" env -i "$PAWL" run -n nightly touch ran
 expect_busy cron env -i HOME=/root LOGNAME=root SHELL=/bin/sh PATH=/usr/bin:/bin /bin/sh -c "$PAWL run -n nightly touch ran"
 expect_busy "another home" env HOME=/nowhere XDG_STATE_HOME=/nowhere TMPDIR=/nowhere USER=nobody "$PAWL" run -n nightly touch ran
-expect_busy "a private /tmp" unshare -m sh -c 'mount -t tmpfs tmpfs /tmp && exec "$0" run -n nightly touch ran' "$PAWL"
+# The paths are relative, because the build may be under /tmp.
+expect_busy "a private /tmp" env -C "${PAWL%/*}" LD_LIBRARY_PATH=../src unshare -m sh -c 'mount -t tmpfs tmpfs /tmp && exec ./pawl run -n nightly true'
 env -i "$PAWL" who nightly | head -n1 | grep -qx 'nightly *file:/var/lib/pawl' || { echo "pawl who shows the wrong directory" && code=1; }
 [ "$(stat -c %a /var/lib/pawl)" = 700 ] || code=1
 exit $code

@@ -116,7 +116,7 @@ start_holder() {
 
 need_promtool() {
     full_only
-    command -v promtool >/dev/null || skip "promtool is not installed"
+    command -v promtool >/dev/null || skip "needs promtool, which ./check --full installs"
 }
 
 @test "promtool accepts the metrics, rules and alerts" {
@@ -150,7 +150,7 @@ query() { curl -sG "http://127.0.0.1:$prometheus/api/v1/query" --data-urlencode 
 
 @test "contention fires an alert in a real Prometheus" {
     full_only
-    for program in prometheus prometheus-node-exporter curl; do command -v $program >/dev/null || skip "$program is not installed"; done
+    for program in prometheus prometheus-node-exporter curl; do command -v $program >/dev/null || skip "needs $program, which ./check --full installs"; done
     umask 077
     exporter=$(free_port) prometheus=$(free_port)
     # Shorten the alert windows from minutes to seconds.

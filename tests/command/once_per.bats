@@ -171,7 +171,7 @@ while not os.path.exists("go"): time.sleep(0.05)' 3>&- &
     frontend=$!
     wait_until 30 sh -c 'pawl who report || test -s receipt'
 
-    kill -KILL "$frontend" || skip "the read timed out on a slow machine"
+    kill -KILL "$frontend" || skip "the machine was too slow for the read"
     wait "$frontend" || true
     touch go
     pawl run -w 60 report true

@@ -17,11 +17,18 @@ import pytest
 from . import process
 from .process import BUILD, PAWL, SKEW, SOURCE
 from .servers import start_for_program
+from .servers.base import find_program
 from .timing import FULL, readable
 
 TIMEOUT = 7200 if FULL else 1800  # only detects a hang
 LINES = 300  # of a failed program's output, shown from each end
-CASE = re.compile(r"^(not )?ok \d+ *(?:- )?(.*?)(?: *# *skip\w*:? *(.*))?$", re.I | re.M)
+
+# cmocka prints "not ok 1 # SKIP name", so skip_unless puts the reason on an earlier line.
+CASE = re.compile(
+    r"(?:# skipped: (.*)\n(?:.*\n)*?)?"
+    r"^(not )?ok \d+ *(?:- )?(.*?)(?: *# *skip\w*:? *(.*))?$",
+    re.I | re.M,
+)
 
 
 def run_tap(node, *command, **options):
@@ -90,9 +97,9 @@ def _serve(program, channel, remote):
 def _judge(node, text, status):
     cases = []
     for match in CASE.finditer(text):
-        failed, name, reason = match.groups()
-        if reason is not None:  # cmocka 1.1 prints "not ok 1 # SKIP name".
-            cases.append((name or reason, "skipped", reason if name else ""))
+        cmocka_reason, failed, name, after_skip = match.groups("")
+        if match[4] is not None:
+            cases.append((name or after_skip, "skipped", after_skip if name else cmocka_reason))
         else:
             cases.append((name, "failed" if failed else "passed", ""))
     node.user_properties.append(("cases", cases))
@@ -104,7 +111,7 @@ def _judge(node, text, status):
     if not plans or sum(int(count) for count, _ in plans) != len(cases):
         pytest.fail(f"{len(cases)} cases ran, which is not what the program planned", False)
     if not any(outcome == "passed" for _, outcome, _ in cases):
-        pytest.skip("; ".join({reason for *_, reason in cases or plans}) or "no reason given")
+        pytest.skip("; ".join({reason for *_, reason in cases or plans}))
 
 
 class BatsFile(pytest.File):
@@ -118,9 +125,9 @@ class BatsFile(pytest.File):
         header = dict(re.findall(r"^# (Servers|Marks): (.*)", self.path.read_text(), re.M))
 
         def test(request):
-            run_tap(
-                request.node, "bats", "--tap", self.path, servers=header.get("Servers", "").split()
-            )
+            # Sockets and wrapped lines need a shorter path than one below TMPDIR.
+            bats = find_program("bats"), "--tap", "--tempdir", process.short_path()
+            run_tap(request.node, *bats, self.path, servers=header.get("Servers", "").split())
 
         item = pytest.Function.from_parent(self, name=self.path.stem, callobj=test)
         for mark in header.get("Marks", "").split():

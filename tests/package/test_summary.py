@@ -10,7 +10,7 @@ from harness.process import SOURCE
     "script, ci, expected",
     [
         (
-            r"printf '1..3\nok 1 - x\nnot ok 2 # SKIP y\nok 3 z\n'",
+            r"printf '1..3\nok 1 - x\n# skipped: no server\nx\nnot ok 2 # SKIP y\nok 3 z\n'",
             "",
             "2 passed, 0 failed, 1 skipped",
         ),
@@ -19,8 +19,11 @@ from harness.process import SOURCE
         (r"printf '1..1\nok 1 x\n'; kill -ABRT $$", "", "1 passed, 1 failed"),
         ("true", "", "0 passed, 1 failed"),
         ("echo '1..0 # SKIP no server'", "", "0 passed, 0 failed, 1 skipped"),
-        ("echo '1..0 # SKIP no server'", "true", "0 passed, 1 failed, 1 skipped"),
+        ("echo '1..0 # SKIP no server'", "true", "0 passed, 1 failed"),
         ("echo '1..0 # SKIP needs ./check --full'", "true", "0 passed, 0 failed, 1 skipped"),
+        (r"printf '1..2\nok 1 x\nnot ok 2 # SKIP y\n'", "", "1 passed, 1 failed"),
+        (r"printf '1..2\nok 1 x\nok 2 y # skip no server\n'", "true", "1 passed, 1 failed"),
+        (r"printf '1..2\nok 1 x\nok 2 y # skip does not apply\n'", "true", "1 passed, 0 failed"),
         (None, "", "0 passed, 1 failed"),
     ],
     ids=[
@@ -32,6 +35,9 @@ from harness.process import SOURCE
         "skip",
         "skip in CI",
         "skip of another tier",
+        "skip without a reason",
+        "skip of one case in CI",
+        "case that does not apply",
         "no test",
     ],
 )

@@ -242,5 +242,5 @@ class Actor:
         # notice the disconnection.
         let_pass(0.6)
         if not self.call("silence_sockets")[0]:
-            pytest.skip("TCP_REPAIR needs CAP_NET_ADMIN")
+            pytest.skip("needs root for TCP_REPAIR")
         self.kill("loses power without closing its connections")

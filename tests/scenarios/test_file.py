@@ -67,7 +67,7 @@ def reuse_pid(pid):
     process.defer(result.close)
     process.Child(clone)
     if (error := result.get()) not in (0, errno.EEXIST):  # An unrelated process will also do.
-        pytest.skip(f"choosing a pid needs CAP_SYS_ADMIN: {os.strerror(error)}")
+        pytest.skip(f"needs root to choose a pid: {os.strerror(error)}")
 
 
 @pytest.mark.full
@@ -111,7 +111,7 @@ def mount_small_disk(directory, *clients):
     )
     with owner.stdout:
         if error := owner.stdout.readline().decode().strip():
-            pytest.skip(f"cannot mount a tmpfs: {error}")
+            pytest.skip(f"needs root or user namespaces to mount a tmpfs: {error}")
 
     for client in clients:
         client.call("enter_mount_namespace", owner.pid)

@@ -108,7 +108,7 @@ for (const dialect of Object.keys(databases)) {
   });
 
   const prisma = async (url) => (await import('./prisma/prisma.js')).connect(dialect, url);
-  testLibrary('Prisma', dialect, prisma, { skip: !process.env.PAWL_TEST_FULL });
+  testLibrary('Prisma', dialect, prisma, { skip: !process.env.PAWL_TEST_FULL && 'needs --full' });
 }
 
 // On SQLite, Sequelize needs the sqlite3 package, which takes minutes to build.

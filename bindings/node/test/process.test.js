@@ -182,7 +182,7 @@ for (const [option, program] of [
   ['--outdir=../deployed', [process.execPath, 'deployed/app.js']],
   ['--compile --outfile=../deployed/app', ['deployed/app']],
 ]) {
-  const skip = !process.versions.bun && 'needs Bun';
+  const skip = !process.versions.bun && 'does not apply to other runtimes than Bun';
   test(`the result of bun build ${option} runs without its project`, { skip }, () => {
     const root = mkdtempSync(join(tmpdir(), 'pawl-'));
     const project = join(root, 'project');

@@ -211,7 +211,7 @@ def test_a_check_lets_its_caller_roll_back(library, ledger, name, cancellations)
 @pytest.mark.parametrize("repeats", [False])
 def test_a_timeout_ends_a_seal_that_waits(library, ledger, locks, name):
     if library.database.dialect == "sqlite":
-        pytest.skip("SQLite's own timeout limits the wait")
+        pytest.skip("does not apply to SQLite, whose own timeout limits the wait")
 
     earlier = Library("core", library.database)
     with earlier.connect() as db:

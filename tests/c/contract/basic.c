@@ -303,7 +303,6 @@ static void test_advance_raises_later_tokens(void **state) {
     struct token_info before = {0};
     struct token_info after = {0};
     pawl_error error = PAWL_ERROR_INIT;
-    if (!suite->admin->tokens) skip();
 
     assert_true(contender_acquire(suite, holder, false));
     uint64_t token = holder->grant.token;
@@ -384,7 +383,7 @@ const struct contract_case basic_cases[] = {
     CASE(test_cancel_without_acquire_has_no_effect, ALWAYS),
     CASE(test_grant_survives_reconnect, OWNERS),
     CASE(test_tokens_strictly_increase, ALWAYS),
-    CASE(test_advance_raises_later_tokens, ALWAYS),
+    CASE(test_advance_raises_later_tokens, TOKEN_ADMIN),
     CASE(test_list_reports_holders, ALWAYS),
     {0},
 };

@@ -156,11 +156,10 @@ static void test_nesting_recognizes_another_path_of_a_file(void **state) {
     pawl_client *client;
     char path[512];
     char alias[512];
-    if (strcmp(suite->fixture->scheme, "file") != 0) skip();
 
     const char *directory = suite->fixture->url() + strlen("file:");
-    snprintf(path, sizeof path, "%s.lock", directory);
-    snprintf(alias, sizeof alias, "/.%s.lock", directory);
+    snprintf(path, sizeof path, "%s/a.lock", directory);
+    snprintf(alias, sizeof alias, "/.%s/a.lock", directory);
     assert_int_equal(pawl_open("file:", NULL, &client, NULL), PAWL_OK);
     expect_deadlock(client, alias, inside(call_acquire(client, path, AWAIT_MS)), ".lock");
     pawl_close(client);
@@ -174,6 +173,6 @@ const struct contract_case nesting_cases[] = {
     CASE(test_nesting_ignores_a_lost_lock, ALWAYS),
     CASE(test_nesting_of_shared_and_exclusive_locks, SHARED),
     CASE(test_nesting_of_readers_fails_behind_a_writer, SHARED | FIFO | ADMIN),
-    CASE(test_nesting_recognizes_another_path_of_a_file, ALWAYS),
+    CASE(test_nesting_recognizes_another_path_of_a_file, PATHS),
     {0},
 };

@@ -1,6 +1,7 @@
 /* Once per period. */
 #include "pawl_private.h"
 #include "tests/c/contract/calls.h"
+#include "tests/c/lib/timing.h"
 #include <string.h>
 
 #define HOUR_MS INT64_C(3600000)
@@ -16,7 +17,7 @@ static pawl_client *open_with_period(void **state, pawl_period *ret) {
     const struct suite *suite = *state;
     assert_true(!suite->backend->admin || !suite->backend->admin->update_period);
     pawl_close(client);
-    skip();
+    skip_unless(false, "does not apply to a backend that refuses periods");
     return NULL;
 }
 

@@ -121,15 +121,18 @@ enum {
     NOT_SHARED = 16,
     FIFO = 32,
     NOTIFIER = 64,
-    DESCRIPTORS = 128, /* Open file descriptors keep a grant alive. */
-    SERVERS = 256,     /* The service is reached over a network. */
-    BREAKABLE = 512,   /* The backend supports pawl_break. */
-    ADMIN = 1024,      /* The backend can list locks and check its configuration. */
-    MANY_LOCKS = 2048, /* One connection can hold many locks. */
-    SIMULATION = 4096, /* The backend supports pawl_simulate. */
-    PIPELINING = 8192, /* One connection can carry many calls at once. */
-    POLLING = 16384,   /* The service has leases, but neither a queue nor notifications. */
-    TICKETS = 32768    /* The backend supports pawl_detach. */
+    DESCRIPTORS = 128,     /* Open file descriptors keep a grant alive. */
+    SERVERS = 256,         /* The service is reached over a network. */
+    BREAKABLE = 512,       /* The backend supports pawl_break. */
+    ADMIN = 1024,          /* The backend can list locks and check its configuration. */
+    MANY_LOCKS = 2048,     /* One connection can hold many locks. */
+    SIMULATION = 4096,     /* The backend supports pawl_simulate. */
+    PIPELINING = 8192,     /* One connection can carry many calls at once. */
+    POLLING = 16384,       /* The service has leases, but neither a queue nor notifications. */
+    TICKETS = 32768,       /* The backend supports pawl_detach. */
+    TOKEN_ADMIN = 65536,   /* The token counter can be read and advanced. */
+    PATHS = 131072,        /* A name can be the path of a file. */
+    ADVISORY_KEYS = 262144 /* A name is mapped to the key of an advisory lock. */
 };
 
 struct contract_case {

@@ -40,24 +40,22 @@ static unsigned backend_features(const struct suite *suite) {
     if (backend->admin) features |= ADMIN;
     if (backend->admin && backend->admin->break_lock) features |= BREAKABLE;
     if (backend->admin && backend->admin->simulate) features |= SIMULATION;
+    if (suite->admin->tokens) features |= TOKEN_ADMIN;
+    if (strcmp(suite->fixture->name, "file") == 0) features |= PATHS;
+    if (strcmp(suite->fixture->name, "postgresql") == 0) features |= ADVISORY_KEYS;
     if (strstr(suite->fixture->url(), "://")) features |= SERVERS;
     if ((features & (SERVERS | TTL | FIFO | NOTIFIER)) == (SERVERS | TTL)) features |= POLLING;
     return features;
 }
 
-static void skip_unsupported(void **state) {
-    (void)state;
-    skip();
-}
-
-/* Appends the cases to `tests`. A case that needs a feature the backend lacks reports a skip. */
+/* Appends the cases that apply to the backend to `tests`. */
 static void add_tests(struct CMUnitTest *tests, size_t *count, const struct contract_case *cases,
                       struct suite *suite) {
     for (; cases->name; cases++) {
-        bool supported = (cases->needs & ~backend_features(suite)) == 0;
+        if (cases->needs & ~backend_features(suite)) continue;
         tests[(*count)++] = (struct CMUnitTest){
             .name = cases->name,
-            .test_func = supported ? cases->function : skip_unsupported,
+            .test_func = cases->function,
             .setup_func = case_setup,
             .teardown_func = case_teardown,
             .initial_state = suite,

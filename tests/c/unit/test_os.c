@@ -162,7 +162,7 @@ static bool child_has_its_own_timers(int inherited) {
 static void test_fork_at_any_time_disturbs_neither_process(void **state) {
     (void)state;
 #ifdef __SANITIZE_THREAD__
-    skip_unless(false, "ThreadSanitizer confuses child and parent threads");
+    skip_unless(false, "the thread sanitizer confuses child and parent threads");
 #endif
     int fired = poller_open_timer();
     poller_fire_timer(fired);
@@ -240,7 +240,7 @@ static void *use_half_a_megabyte(void *data) {
 static void test_threads_get_more_than_the_default_stack_of_musl(void **state) {
     (void)state;
 #ifdef __SANITIZE_THREAD__
-    skip_unless(false, "ThreadSanitizer keeps its own state on the stack");
+    skip_unless(false, "the thread sanitizer keeps its own state on the stack");
 #endif
     pthread_attr_t small;
     pthread_attr_init(&small);

@@ -379,7 +379,7 @@ static void assert_peer_name(int family, const char *address, const char *host,
               family == AF_INET ? (void *)&ipv4.sin_addr : (void *)&ipv6.sin6_addr);
     if (listener < 0 || bind(listener, endpoint, size) != 0) {
         if (listener >= 0) close(listener);
-        skip(); /* this machine has no such address */
+        skip_unless(false, "the loopback interface lacks the address");
     }
 
     assert_int_equal(listen(listener, 1), 0);

@@ -71,7 +71,7 @@ def test_lock_survives_a_partitioned_leader():
     name = f"pawl{number}"
     hosts = [f"10.213.{number // 32}.{number % 32 * 8 + i}" for i in range(8)]
     if run("ip", "netns", "add", name, check=False):
-        pytest.skip("cannot create a network namespace")
+        pytest.skip("needs root and network namespaces")
     defer(run, "ip", "netns", "del", name)
     run("ip", "-n", name, "link", "set", "lo", "up")
     for link, outer, inner in ("p", hosts[1], hosts[2]), ("c", hosts[5], hosts[6]):

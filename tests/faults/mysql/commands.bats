@@ -174,7 +174,7 @@ fails() {
 }
 
 @test "MariaDB's unusual modes change nothing" {
-    [[ $(sql 'SELECT VERSION()') == *MariaDB* ]] || skip "needs MariaDB"
+    [[ $(sql 'SELECT VERSION()') == *MariaDB* ]] || skip "does not apply to MySQL"
     url=mysql://pawl:secret@$at/unusual
     sql "CREATE DATABASE unusual"
     sql "SET GLOBAL sql_mode = 'ORACLE,EMPTY_STRING_IS_NULL', binlog_format = STATEMENT"

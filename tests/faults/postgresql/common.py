@@ -121,6 +121,12 @@ def drop_incoming_packets(fd):
     return libc.setsockopt(fd, socket.SOL_SOCKET, SO_ATTACH_FILTER, program, len(program)) == 0
 
 
+with socket.socket() as _probe:
+    needs_socket_filters = pytest.mark.skipif(
+        not drop_incoming_packets(_probe.fileno()), reason="needs root to filter a TCP socket"
+    )
+
+
 def isolate_backend(pid):
     """Make a server process drop every packet that it receives."""
     process, sockets = os.pidfd_open(pid), 0
@@ -130,7 +136,7 @@ def isolate_backend(pid):
             sockets += drop_incoming_packets(fd)
             os.close(fd)
     if not sockets:
-        pytest.skip("needs the permission to trace the server")
+        pytest.skip("needs root to trace the server")
 
 
 class Writer:

@@ -11,7 +11,12 @@ import termios
 import time
 
 import pytest
-from faults.postgresql.common import Database, drop_incoming_packets, isolate_backend
+from faults.postgresql.common import (
+    Database,
+    drop_incoming_packets,
+    isolate_backend,
+    needs_socket_filters,
+)
 from harness.libpawl import Client, Error, Lost, Unreachable
 from harness.process import BUILD, Child, is_paused, pause, resume
 from harness.proxy import Proxy
@@ -31,6 +36,7 @@ def paused_child(function):
 
 
 # Guarantees: pg-6
+@needs_socket_filters
 def test_holder_detects_a_partition_before_the_lock_is_freed(db):
     """Both ends stop receiving packets, and neither gets a FIN or RST."""
 
@@ -54,6 +60,7 @@ def test_holder_detects_a_partition_before_the_lock_is_freed(db):
 
 # Guarantees: pg-5
 @pytest.mark.slow
+@needs_socket_filters
 def test_one_way_partition_frees_no_lock_early(db):
     """If the client's kernel gave up first, it would answer a retransmission with a reset."""
     lock = Client(db.url, ttl=3.9).acquire()
@@ -66,10 +73,11 @@ def test_one_way_partition_frees_no_lock_early(db):
     assert time.monotonic() >= assured_until
 
 
+@needs_socket_filters
 def test_resumed_holder_detects_a_partition_without_a_ping(db):
     """The server would free the lock while the holder waits for the ping's reply."""
     if BUILD.name.endswith("portable"):
-        pytest.skip("the portable layer cannot see failed keepalives")
+        pytest.skip("does not apply to the portable layer, which cannot see failed keepalives")
 
     def hold():
         def unacknowledged_bytes():

@@ -26,6 +26,8 @@ class Twemproxy(Server):
             find_program("nutcracker"),
             "-c",
             "pool.yml",
+            "-o",
+            "log",
             "-a",
             "127.0.0.1",
             "-s",

@@ -350,7 +350,7 @@ def findings_are_tested(root):
 
 
 def c_tests_do_not_return(root):
-    """a cmocka test that stops early calls skip(); a return would report success"""
+    """a cmocka test that stops early calls skip_unless(); a return would report success"""
     for path in files(root, ("tests",), (".c", ".h")):
         text = code_only(read(root, path))
         test = r"^static void\s\w+\(\s*void \*\*\w+\) \{\n.*?^\}"
@@ -358,7 +358,9 @@ def c_tests_do_not_return(root):
         for body in re.finditer(f"{test}|{macro}", text, flags=re.M | re.S):
             for found in re.finditer(r"\breturn(;|$)", body.group(0)):
                 number = text.count("\n", 0, body.start() + found.start()) + 1
-                yield f"{path}:{number}: return in a test: use skip() or skip_unless()"
+                yield f"{path}:{number}: return in a test: use skip_unless()"
+        if re.search(r"\bskip\(\)", text) and "#define skip_unless" not in text:
+            yield f"{path}: skip() gives no reason: use skip_unless()"
 
 
 def bats_statements(text):

@@ -2,6 +2,7 @@
  * resources. tests/faults/file has the tests that need no internals. */
 #include "backends/file/path.h"
 #include "os/linux/mountinfo.h"
+#include "tests/c/lib/timing.h"
 #include "tests/c/system/file/contenders.h"
 #include <fcntl.h>
 #include <grp.h>
@@ -96,7 +97,7 @@ static void test_open_validates_or_creates_directory(void **state) {
 
 static void test_default_directory_of_another_user_is_refused(void **state) {
     (void)state;
-    if (geteuid() != 0) skip();
+    skip_unless(geteuid() == 0, "needs root");
     assert_int_equal(chown(dir, UNPRIVILEGED_ID, UNPRIVILEGED_ID), 0);
     assert_int_equal(try_open_directory(dir, true, "belongs to user 65534"), PAWL_EUNSAFE);
 }
@@ -153,7 +154,7 @@ static int create_missing_home(void) {
 
 static void test_missing_permissions_are_reported(void **state) {
     (void)state;
-    if (geteuid() != 0) skip();
+    skip_unless(geteuid() == 0, "needs root");
     assert_int_equal(chmod(dir, 0755), 0);
     assert_int_equal(run_unprivileged(check_acquire_is_denied), 0);
     assert_int_equal(shell("test -z \"$(ls -A %s)\"", dir), 0); /* no temporary file remains */
@@ -168,7 +169,7 @@ static void test_missing_permissions_are_reported(void **state) {
 
 static void test_default_directory_of_root_ignores_home(void **state) {
     (void)state;
-    if (geteuid() != 0) skip();
+    skip_unless(geteuid() == 0, "needs root");
     char path[PATH_MAX];
     setenv("HOME", dir, 1);
     assert_int_equal(fs_default_lock_directory(path, NULL), PAWL_OK);
@@ -177,7 +178,7 @@ static void test_default_directory_of_root_ignores_home(void **state) {
 
 static void test_full_disk_fails_without_leaving_files(void **state) {
     (void)state;
-    if (mount("tmpfs", dir, "tmpfs", 0, "size=8k,mode=700") != 0) skip();
+    skip_unless(mount("tmpfs", dir, "tmpfs", 0, "size=8k,mode=700") == 0, "needs root and mounts");
     assert_int_equal(shell("cat /dev/zero > %s/.fill 2>/dev/null || true", dir), 0);
     assert_refused("lock", PAWL_EDENIED, "No space");
     assert_int_equal(shell("test \"$(ls -A %s)\" = .fill", dir), 0);
@@ -321,7 +322,7 @@ static void test_network_mount_is_refused(void **state) {
         if (pid == 0) _exit(lock_on_mount(types[i]));
 
         assert_int_equal(waitpid(pid, &status, 0), pid);
-        if (WEXITSTATUS(status) == EXIT_SKIP) skip();
+        skip_unless(WEXITSTATUS(status) != EXIT_SKIP, "needs root and mount namespaces");
         assert_int_equal(status, 0);
     }
 }
@@ -330,11 +331,11 @@ static void test_unresponsive_mount_is_refused_without_hanging(void **state) {
     (void)state;
     char options[100];
     int fd = open("/dev/fuse", O_RDWR | O_CLOEXEC);
-    if (fd < 0) skip();
+    skip_unless(fd >= 0, "needs root and FUSE");
     snprintf(options, sizeof options, "fd=%d,rootmode=40000,user_id=0,group_id=0", fd);
     if (mount("dead", dir, "fuse", MS_NOSUID | MS_NODEV, options) != 0) {
         close(fd);
-        skip();
+        skip_unless(false, "needs root and FUSE");
     }
 
     int code = try_open_directory(in_dir("locks"), false, "fuse mount at");

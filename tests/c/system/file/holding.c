@@ -6,6 +6,7 @@
 #include "backends/file/token.h"
 #include "os/clock.h"
 #include "tests/c/lib/blocking.h"
+#include "tests/c/lib/timing.h"
 #include "tests/c/system/file/contenders.h"
 #include <dirent.h>
 #include <errno.h>
@@ -484,7 +485,7 @@ static int acquire_as(uid_t uid, bool queue, int *ret_status) {
 static void test_group_members_share_locks(void **state) {
     (void)state;
     int status;
-    if (geteuid() != 0) skip();
+    skip_unless(geteuid() == 0, "needs root");
     assert_int_equal(chown(dir, 0, 4242), 0);
     assert_int_equal(chmod(dir, 02770), 0);
 
@@ -574,7 +575,7 @@ static void test_list_fails_without_read_permission(void **state) {
     (void)state;
     struct contender contender;
     int status;
-    if (geteuid() != 0) skip();
+    skip_unless(geteuid() == 0, "needs root");
     assert_int_equal(chmod(dir, 0755), 0);
 
     contender_open(&contender, dir, "x");

@@ -246,7 +246,7 @@ class PackageTest {
               .sorted()
               .findFirst();
     }
-    assumeTrue(java.isPresent(), "no Java 21 or later is installed next to " + home);
+    assumeTrue(java.isPresent(), "needs ./check --full, or Java 21 next to " + home);
     run(
         java.get() + "/bin/java",
         "-XX:TieredStopAtLevel=1",
