@@ -4,23 +4,31 @@
 # Runs each bindings/NAME/check in its directory, with its own servers and this environment:
 #   PAWL_TEST_REDIS, PAWL_TEST_REDLOCK, PAWL_TEST_POSTGRESQL, PAWL_TEST_ETCD   initialized services
 #   PAWL_TEST_REDIS_CLUSTER      redis://HOST:PORT, one node of a cluster
+#                                It and PAWL_TEST_REDIS close a connection instead of sending a reply
+#                                of over 4 MB. Tests lose replies in that way.
 #   PAWL_TEST_MYSQL              mysql://USER:PASSWORD@HOST:PORT/DATABASE, an initialized MariaDB database
 #   PAWL_TEST_FULL               set by --full, which also tests the heavy frameworks
 #   PAWL_TEST_RUNTIME            bun, deno, or a version that is first in PATH; empty by default
 #                                For Python and Node, latest selects the newest database libraries.
 #   PAWL_BIN, PAWL_WITH_SERVERS  the command, and tests/harness/with-servers
+#   PAWL_TIES                    bindings/common/ties
 #   PAWL_TEST_OUT                build-bindings/NAME, for build products and JUnit reports (*.xml)
 set -eu
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . tools/packages.sh
 
 export PAWL_BUILD=$PWD/$1 PAWL_BIN=$PWD/$1/cli/pawl PAWL_WITH_SERVERS=$PWD/tests/harness/with-servers
+export PAWL_TIES=$PWD/bindings/common/ties
 shift
 
 with_servers=("$PAWL_WITH_SERVERS" redis redis_cluster redlock postgresql etcd mysql --)
 # shellcheck disable=SC2016 # with-servers sets the variables
 initialize='"$PAWL_BIN" init "$PAWL_TEST_POSTGRESQL" && "$PAWL_BIN" init "$PAWL_TEST_REDLOCK" &&
-    "$PAWL_BIN" init "$PAWL_TEST_MYSQL"'
+    "$PAWL_BIN" init "$PAWL_TEST_MYSQL" &&
+    for node in "$PAWL_TEST_REDIS" $(redis-cli -u "$PAWL_TEST_REDIS_CLUSTER" cluster nodes |
+        sed -E "s|[^ ]* ([^@]*)@.*|redis://\1|"); do
+        redis-cli -u "$node" config set client-output-buffer-limit "normal 4mb 0 0" >/dev/null
+    done'
 
 # NAME[-RUNTIME]: a version of a runtime comes from conda-forge.
 check_binding() (

@@ -23,6 +23,9 @@ var directoryThreads = make(threadLimit, 16)
 // Replace reads content in parts, until io.EOF. If a read fails or ctx ends before that, the file is
 // unchanged. If ctx ends later, the file may still be replaced. The context cannot interrupt a read.
 //
+// If Replace stops in the middle of content, it closes content if that is an [io.Closer], and discards
+// what it still yields. A retry with the same reader then fails, instead of publishing only the rest.
+//
 // A reader that yields no bytes is refused with [ErrInvalid], because it may have been read before.
 // For an empty file, pass bytes.NewReader(nil) or strings.NewReader("").
 func (f Files) Replace(ctx context.Context, lock GrantSource, content io.Reader, path string) error {
@@ -77,11 +80,27 @@ func isExplicitlyEmpty(content io.Reader) bool {
 	return false
 }
 
+// discard closes content first, so that it does not wait for the rest of a file or a connection.
+func discard(content io.Reader) {
+	if closer, ok := content.(io.Closer); ok {
+		closer.Close()
+	}
+	io.Copy(io.Discard, content)
+}
+
 func fillDraft(ctx context.Context, draft *C.pawl_draft, content io.Reader) error {
 	hasContent := isExplicitlyEmpty(content)
 	buffer := make([]byte, 64<<10)
+	isHalfRead := false
+	defer func() {
+		if isHalfRead {
+			discard(content)
+		}
+	}()
+
 	for ctx.Err() == nil {
 		size, readErr := content.Read(buffer)
+		isHalfRead = readErr != io.EOF
 		if readErr != nil && readErr != io.EOF {
 			return readErr
 		}

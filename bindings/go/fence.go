@@ -107,7 +107,7 @@ func (db DB) Install(ctx context.Context) error {
 }
 
 // A Redis fences the application's own Redis keys. Create it with [GoRedis], or convert a function
-// that runs EVAL with any other library.
+// that runs EVAL with any other library. The function must not retry.
 type Redis func(ctx context.Context, script string, keys []string, args ...any) (any, error)
 
 // Eval checks the lock's fence, runs a Lua script in the same step, and returns its

@@ -33,6 +33,39 @@ type readerFunc func([]byte) (int, error)
 
 func (f readerFunc) Read(buffer []byte) (int, error) { return f(buffer) }
 
+func cancelling(source io.Reader, cancel func()) io.Reader {
+	return readerFunc(func(buffer []byte) (int, error) {
+		cancel()
+		return source.Read(buffer)
+	})
+}
+
+func TestARetryCannotPublishTheRestOfAReader(t *testing.T) {
+	directory := t.TempDir()
+	files, file := pawl.Files{}, directory+"/file"
+	memClient := open(t, serviceURL(t, "mem"))
+	lock := must(memClient.Lock(ctx, "a", pawl.Seal(files.Directory(directory))))
+
+	// The retry may use another wrapper of the same source.
+	source := bytes.NewReader(make([]byte, 200_000))
+	limited, cancel := context.WithCancel(ctx)
+	expect(t, files.Replace(limited, lock, cancelling(source, cancel), file), context.Canceled)
+	expect(t, files.Replace(ctx, lock, source, file), pawl.ErrInvalid)
+
+	// This pipe has no end, so only closing it lets the first call return.
+	reader, writer := io.Pipe()
+	go writer.Write(make([]byte, 200_000))
+	flaky := struct {
+		io.Reader
+		io.Closer
+	}{iotest.TimeoutReader(reader), reader}
+	expect(t, files.Replace(ctx, lock, flaky, file), iotest.ErrTimeout)
+	go writer.Close()
+	expect(t, files.Replace(ctx, lock, flaky, file), io.ErrClosedPipe)
+
+	expect(t, errorOf(os.Stat(file)), os.ErrNotExist)
+}
+
 func TestOnlyACompleteStreamReplacesAFile(t *testing.T) {
 	directory := t.TempDir()
 	files, file := pawl.Files{Writer: "ana"}, directory+"/file"
@@ -50,13 +83,9 @@ func TestOnlyACompleteStreamReplacesAFile(t *testing.T) {
 
 	failing := io.MultiReader(strings.NewReader("half"), iotest.ErrReader(io.ErrUnexpectedEOF))
 	expect(t, files.Replace(ctx, lock, failing, file), io.ErrUnexpectedEOF)
-	for _, result := range []error{nil, io.EOF} {
+	for _, last := range []io.Reader{strings.NewReader("x"), iotest.DataErrReader(strings.NewReader("x"))} {
 		limited, cancel := context.WithCancel(ctx)
-		cancelling := readerFunc(func([]byte) (int, error) {
-			cancel()
-			return 1, result
-		})
-		expect(t, files.Replace(limited, lock, cancelling, file), context.Canceled)
+		expect(t, files.Replace(limited, lock, cancelling(last, cancel), file), context.Canceled)
 	}
 	for _, empty := range []io.Reader{nil, source, new(bytes.Buffer), io.MultiReader()} {
 		expect(t, files.Replace(ctx, lock, empty, file), pawl.ErrInvalid)

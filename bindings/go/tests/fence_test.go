@@ -6,6 +6,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"io"
 	"net/url"
 	"path/filepath"
 	"strings"
@@ -363,9 +364,9 @@ func TestFenceOnRedis(t *testing.T) {
 		}
 	}
 
-	single := redis.NewClient(must(redis.ParseURL(serviceURL(t, "redis"))))
+	single := redis.NewClient(must(redis.ParseURL(serviceURL(t, "redis") + "?max_retries=-1")))
 	defer single.Close()
-	cluster := redis.NewClusterClient(must(redis.ParseClusterURL(serviceURL(t, "redis_cluster"))))
+	cluster := redis.NewClusterClient(must(redis.ParseClusterURL(serviceURL(t, "redis_cluster") + "?max_redirects=-1")))
 	defer cluster.Close()
 
 	eval := func(ctx context.Context, script string, keys []string, args ...any) (any, error) {
@@ -397,6 +398,11 @@ func TestFenceOnRedis(t *testing.T) {
 			equal(t, must(entry.eval(current, "return redis.call('GET', KEYS[1])", keys)), "first")
 			equal(t, errorOf(entry.eval(current, "return nil", nil)), error(redis.Nil))
 
+			const losing = "if redis.call('INCR', KEYS[1]) == 1 then return string.rep('x', 5e6) end"
+			runs := []string{keys[0] + ":runs"}
+			expect(t, errorOf(entry.eval(current, losing, runs)), io.EOF)
+			equal(t, must(entry.eval(current, "return redis.call('GET', KEYS[1])", runs)), "1")
+
 			tag := "{" + t.Name() + "}"
 			fileClient := open(t, serviceURL(t, "file"))
 			both := must(fileClient.Lock(ctx, tag+"b", pawl.Also(tag+"a"), pawl.Seal(entry.store)))
@@ -411,4 +417,16 @@ func TestFenceOnRedis(t *testing.T) {
 	expect(t, pawl.GoRedis(single.Pipeline()).Seal(ctx, foreignGrant("a", 1)), pawl.ErrInvalid)
 	elsewhere := errorOf(withGoRedis(cluster)(foreignGrant("a", 1), "", []string{"b"}))
 	expect(t, elsewhere, pawl.ErrInvalid)
+}
+
+func TestARedisClientThatRetriesIsRefused(t *testing.T) {
+	for option, client := range map[string]redis.UniversalClient{
+		"MaxRetries: -1":   redis.NewClient(must(redis.ParseURL(serviceURL(t, "redis")))),
+		"MaxRedirects: -1": redis.NewClusterClient(must(redis.ParseClusterURL(serviceURL(t, "redis_cluster")))),
+	} {
+		defer client.Close()
+		store, grant := pawl.GoRedis(client), foreignGrant("retries", 1)
+		expectText(t, store.Seal(ctx, grant), pawl.ErrInvalid, option)
+		expectText(t, errorOf(store.Eval(ctx, grant, "return 1", nil)), pawl.ErrInvalid, option)
+	}
 }

@@ -18,6 +18,15 @@ import (
 	"example.com/pawl/tests/libpawl"
 )
 
+// sealAs seals as if the service had issued another grant.
+func sealAs(other pawl.Grant, store pawl.Store) pawl.Option {
+	return pawl.Seal(storeFunc(func(ctx context.Context, lock pawl.GrantSource) error {
+		grant := lock.Grants()[0]
+		grant.Name, grant.Token, grant.Backend = other.Name, other.Token, other.Backend
+		return store.Seal(ctx, grant)
+	}))
+}
+
 // outcome makes the results of both implementations comparable.
 func outcome(texts []string, err error) string {
 	if failure := (*pawl.Error)(nil); errors.As(err, &failure) {

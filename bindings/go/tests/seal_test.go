@@ -27,15 +27,6 @@ func foreignGrant(name string, token int64) pawl.Grant {
 	return pawl.Grant{Name: name, Token: token, Backend: pawl.UnknownBackend}
 }
 
-// sealAs seals as if the service had issued another grant.
-func sealAs(other pawl.Grant, store pawl.Store) pawl.Option {
-	return pawl.Seal(storeFunc(func(ctx context.Context, lock pawl.GrantSource) error {
-		grant := lock.Grants()[0]
-		grant.Name, grant.Token, grant.Backend = other.Name, other.Token, other.Backend
-		return store.Seal(ctx, grant)
-	}))
-}
-
 func expectText(t *testing.T, err, target error, text string) {
 	t.Helper()
 	expect(t, err, target)
@@ -56,20 +47,13 @@ func testStore(t *testing.T, store pawl.Store, write func(pawl.GrantSource) erro
 	expectText(t, locks.Do(ctx, name, work), pawl.ErrInvalid, "pawl.Seal")
 
 	// Only the manual seal accepts an equal token.
-	expect(t, locks.Do(ctx, name, doNothing, sealAs(first.Grants()[0], store)), pawl.ErrStaleToken)
+	testTies(t, store)
 	expect(t, store.Seal(ctx, first), nil)
 	expect(t, write(first), nil)
 
 	expect(t, locks.Do(ctx, name, doNothing, pawl.Seal(store), pawl.Wait(0)), nil)
 	expect(t, write(first), pawl.ErrStaleToken)
 	expect(t, store.Seal(ctx, first), pawl.ErrStaleToken)
-
-	// A tie is also refused through a store that passes on nothing but the token.
-	wrapper := storeFunc(func(_ context.Context, lock pawl.GrantSource) error {
-		return store.Seal(context.Background(), foreignGrant("tenant:"+name, lock.Grants()[0].Token))
-	})
-	expect(t, locks.Do(ctx, name, doNothing, pawl.Seal(wrapper)), nil)
-	expect(t, locks.Do(ctx, name, doNothing, pawl.Seal(wrapper, wrapper)), pawl.ErrStaleToken)
 
 	shared := must(locks.Lock(ctx, name, pawl.Shared()))
 	for text, lock := range map[string]pawl.GrantSource{

@@ -52,6 +52,24 @@ function directoryStore(directory, options = {}) {
   return { seal: (lock) => requireAwait(seal(lock)) };
 }
 
+// `for await` destroys a stream that it leaves early, but cannot end an iterator without `return`.
+// A retry would read only its rest.
+const unfinished = new WeakSet();
+
+async function* chunksOf(stream) {
+  const iterator = stream[Symbol.asyncIterator]();
+  if (unfinished.has(iterator)) {
+    throw new InvalidArgumentError(
+      'an earlier call has read a part of this stream, so the file would be incomplete; open the ' +
+        'stream again for each attempt, or pass bytes',
+    );
+  }
+
+  unfinished.add(iterator);
+  yield* { [Symbol.asyncIterator]: () => iterator };
+  unfinished.delete(iterator);
+}
+
 // Yields the content in blocks, because a thread for each small chunk would be slow. Only the last
 // block is shorter than BLOCK_SIZE. Each block is valid until the next one.
 async function* blocksOf(content) {
@@ -59,7 +77,7 @@ async function* blocksOf(content) {
   let length = 0;
   let hasContent = isUint8Array(content);
 
-  for await (const chunk of isUint8Array(content) ? [content] : content) {
+  for await (const chunk of isUint8Array(content) ? [content] : chunksOf(content)) {
     const bytes = typeof chunk === 'string' ? Buffer.from(chunk) : chunk;
     if (!isUint8Array(bytes)) throw new TypeError('the stream must yield bytes or strings');
     hasContent ||= bytes.length > 0;

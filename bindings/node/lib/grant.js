@@ -6,6 +6,7 @@
 // an unmarked seal of that token is strict too. Tokens start from a clock in microseconds, which makes
 // a chance match unlikely. Such a match could only refuse a repeated seal.
 'use strict';
+const { isGeneratorObject } = require('node:util').types;
 const { InvalidArgumentError, aboutLock } = require('./errors.js');
 const { Lock } = require('./lock.js');
 const validate = require('./validate.js');
@@ -32,11 +33,21 @@ function grantsOf(lock) {
   return [...byName.values()].sort(([a], [b]) => (a < b ? -1 : 1));
 }
 
+// `false` or a count of 0 looks like a refusal, and a generator has not run.
+function checkResult(result) {
+  const isGenerator = isGeneratorObject(result);
+  if (result !== false && result !== 0 && result !== 0n && !isGenerator) return;
+  throw new TypeError(
+    `the store's seal returned ${isGenerator ? 'a generator' : result}; it must throw a ` +
+      'StaleTokenError to refuse a token, and otherwise return nothing',
+  );
+}
+
 async function sealStrictly(store, [name, token, backend], sealId) {
   const grant = { name, token, backend, [SEAL_ID]: sealId };
   sealing.add(grant);
   try {
-    await store.seal(grant);
+    checkResult(await store.seal(grant));
   } finally {
     sealing.delete(grant);
   }

@@ -342,7 +342,8 @@ export interface Store<Result = unknown> {
    * Its promise is rejected if nothing awaits it.
    *
    * The lock option calls and awaits it for each name, in sorted order. Your own store can pass
-   * `lock` on to a built-in one. Errors other than refusals are those of the store's library.
+   * `lock` on to a built-in one. It must throw to refuse a token, and a result of `false` or 0
+   * causes a TypeError. Errors other than refusals are those of the store's library.
    * @throws {StaleTokenError} Another holder has raised the fence.
    * @throws {WrongLockError} The lock is local, but a server's lock has raised the fence.
    * @throws {InvalidArgumentError} The lock is shared, or the store's `run` is in a transaction.
@@ -375,6 +376,7 @@ export function directoryStore(directory: Path, options?: SealOptions): Store<Pr
  *
  * A stream can have any size, and its strings are written as UTF-8. If it fails or is destroyed, the
  * call rejects, and the file is unchanged. For an empty file, pass `Buffer.alloc(0)`.
+ * A call that stops in the middle of a stream ends that stream, so a retry must open it again.
  * @throws {StaleTokenError} A later holder has raised the fence.
  * @throws {InvalidArgumentError} The lock has not sealed the file's directory or an enclosing one,
  *   or a stream yields no bytes.
@@ -446,6 +448,7 @@ export function redisStore(run: Eval): Store<Promise<void>>;
 /**
  * Runs a Lua script on the application's Redis if the fence there equals the token. In a cluster,
  * `keys` must be in the hash slot of the lock's name, as `items:{7}` is for the lock `order:{7}`.
+ * `run` must not retry, or the script can run twice. The README shows the options for ioredis.
  * @throws {StaleTokenError} A later holder has raised the fence. The script did not run.
  * @throws {InvalidArgumentError} The lock has not sealed this Redis, or Redis has lost the fence.
  * @throws {WrongLockError} The lock is local, but a server's lock has raised the fence.

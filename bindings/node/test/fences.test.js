@@ -18,7 +18,7 @@ import pg from 'pg';
 import { createClient, createCluster } from 'redis';
 import { DataTypes, Sequelize, UniqueConstraintError } from 'sequelize';
 import { databases, readmeLine, testLibrary } from './fences.js';
-import { open, run, runProgram, twoHolders, unique, urls } from './helpers.js';
+import { open, run, runProgram, twoHolders, unique, until, urls } from './helpers.js';
 import { testStore } from './stores.js';
 
 const GRANT = { name: 'a', token: 1, backend: 'redis' };
@@ -128,8 +128,8 @@ for (const dialect of ['postgresql', 'mariadb']) {
 
 const cluster = process.env.PAWL_TEST_REDIS_CLUSTER;
 const redisClients = [
-  ['ioredis', 'one server', () => new Redis(urls.redis)],
-  ['ioredis', 'a cluster', () => new Cluster([cluster])],
+  ['ioredis', 'one server', () => new Redis(urls.redis, readmeLine("ioredis's `Redis`", {}))],
+  ['ioredis', 'a cluster', () => new Cluster([cluster], readmeLine("ioredis's `Cluster`", {}))],
   ['node-redis', 'one server', () => createClient({ url: urls.redis }).connect()],
   ['node-redis', 'a cluster', () => createCluster({ rootNodes: [{ url: cluster }] }).connect()],
 ];
@@ -154,6 +154,16 @@ for (const [library, server, connect] of redisClients) {
       await assert.rejects(add(older), pawl.StaleTokenError);
       assert.equal(await add(newer), 10);
     }
+
+    await t.test('a script whose reply is lost runs once', async () => {
+      redis.on('error', () => {});
+      const lock = await open(t).acquire(unique(), { seal: store });
+      const key = `{${lock.name}}:runs`;
+      const losing = "if redis.call('INCR', KEYS[1]) == 1 then return string.rep('x', 5e6) end";
+      await assert.rejects(pawl.fencedEval(lock, losing, [key], [], send));
+      await until(() => redis.get(key).catch(() => false));
+      assert.equal(await redis.get(key), '1');
+    });
 
     if (server !== 'a cluster') {
       const key = unique();

@@ -9,8 +9,8 @@ import { pathToFileURL } from 'node:url';
 import { Worker } from 'node:worker_threads';
 import { createGunzip, gzipSync } from 'node:zlib';
 import * as pawl from 'pawl-lock';
-import { open, unique, until } from './helpers.js';
-import { testStore } from './stores.js';
+import { open, runProgram, unique, until } from './helpers.js';
+import { listTies, testStore } from './stores.js';
 
 const MIB = randomBytes(2 ** 20);
 
@@ -48,6 +48,20 @@ test('a directory is a store', async (t) => {
   const write = async (lock) =>
     pawl.fencedReplace(lock, Buffer.from(`${(await count()) + 1}`), file);
   await testStore(t, store, write, count, { writesWithSets: false });
+});
+
+// A directory accepts a token again from the same acquisition, so each needs its own ID.
+test('two runs of one program cannot both seal a directory', async (t) => {
+  const { directory } = await sealed(t);
+  const [[, first, second]] = await listTies();
+  const program = `
+    Math.random = () => 0.5;
+    const pawl = require('pawl-lock');
+    new pawl.Client(process.env.SERVICE)
+      .request('a', { seal: pawl.directoryStore('${directory}') }, () => 'passed')
+      .then(console.log, (error) => console.log(error.name));`;
+  assert.equal(await runProgram(program, { SERVICE: first }), 'passed\n');
+  assert.equal(await runProgram(program, { SERVICE: second }), 'StaleTokenError\n');
 });
 
 test('one acquisition seals directories that share a fence', async (t) => {
@@ -125,6 +139,32 @@ test('a stream that has been read is refused', async (t) => {
   for (const content of [generate(), Readable.from(['0']), new Blob(['0']).stream()]) {
     await pawl.fencedReplace(lock, content, file);
     await assert.rejects(pawl.fencedReplace(lock, content, file), refused);
+    await assertUnchanged();
+  }
+});
+
+test('a retry cannot publish the rest of a stream', async (t) => {
+  const { file, lock, assertUnchanged } = await sealed(t);
+  const missing = `${file}s/file`; // fails after the first block
+  const parts = () => [MIB, MIB, MIB].values();
+  async function* generate() {
+    yield* parts();
+  }
+  function withoutReturn(rest = parts()) {
+    const iterator = { next: async () => rest.next(), [Symbol.asyncIterator]: () => iterator };
+    return iterator;
+  }
+  const web = (rest = parts()) =>
+    new ReadableStream({
+      pull(controller) {
+        const { done, value } = rest.next();
+        return done ? controller.close() : controller.enqueue(value);
+      },
+    });
+
+  for (const content of [generate(), Readable.from(parts()), web(), withoutReturn()]) {
+    await assert.rejects(pawl.fencedReplace(lock, content, missing), pawl.DeniedError);
+    await assert.rejects(pawl.fencedReplace(lock, content, file));
     await assertUnchanged();
   }
 });

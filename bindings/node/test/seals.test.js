@@ -40,6 +40,10 @@ for (const [form, withLock] of Object.entries(forms)) {
     const hanging = { seal: () => new Promise(() => controller.abort(new RangeError())) };
     await assertFails({ seal: hanging, signal: controller.signal }, RangeError);
 
+    for (const seal of [() => false, async () => 0, function* () {}, async function* () {}]) {
+      await assertFails({ seal: { seal } }, /must throw a StaleTokenError/);
+    }
+
     if (form !== 'lead') {
       await assertFails({ seal: { seal: ({ name }) => lose(client, name) } }, pawl.LockLostError);
       await assertFails({ seal: failing(new pawl.TimeoutError()) }, pawl.TimeoutError);

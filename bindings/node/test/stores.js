@@ -1,10 +1,34 @@
 // The cases that every store must pass.
 import assert from 'node:assert/strict';
+import { setImmediate as turn } from 'node:timers/promises';
 import * as pawl from 'pawl-lock';
 import { lose } from 'pawl-lock/testing';
-import { isFree, memory, open, unique } from './helpers.js';
+import { memory, open, run, unique } from './helpers.js';
 
 const UNSEALED = { name: 'InvalidArgumentError', message: /unsealed token/ };
+
+const copy = ({ name, token, backend }) => ({ name, token, backend });
+const rename = ({ name, token }) => ({
+  name: `tenant:${name}`,
+  token,
+  backend: pawl.UNKNOWN_BACKEND,
+});
+
+// Each function returns the option `seal` for a form of bindings/common/ties.
+const TIE_FORMS = {
+  direct: (store) => store,
+  copied: (store) => ({ seal: (grant) => store.seal(copy(grant)) }),
+  renamed: (store) => ({ seal: (grant) => store.seal(rename(grant)) }),
+  deferred: (store) => ({ seal: (grant) => turn().then(() => store.seal(copy(grant))) }),
+  'second-store': (store) => [{ seal() {} }, store],
+  'second-name': (store) => store,
+};
+
+// Returns [form, URL, URL] for each tie, with new services.
+export async function listTies() {
+  const lines = (await run(process.env.PAWL_TIES, ['.'])).trim().split('\n');
+  return lines.map((line) => line.split('\t'));
+}
 
 // write(lock) adds 1 to a number behind the fence of `store`, and count() returns that number.
 export async function testStore(t, store, write, count, { writesWithSets = true } = {}) {
@@ -37,26 +61,17 @@ export async function testStore(t, store, write, count, { writesWithSets = true 
     await assert.rejects(local.request(name, { seal: store }, write), pawl.WrongLockError);
   });
 
-  await test("a tie is refused, also through an application's store", 0, async (name) => {
-    const copying = { seal: (grant) => store.seal({ ...grant }) };
-    const rebuilding = { seal: ({ token, backend }) => store.seal({ name, token, backend }) };
-    const rival = rebuilding; // gets there first with the same token
-    for (const own of [store, copying, rebuilding]) {
-      await assert.rejects(
-        client.request(name, { seal: [rival, own] }, write),
-        pawl.StaleTokenError,
-      );
-      assert.ok(await isFree(client, name));
-    }
+  await test('only the first of two grants with one token passes', 0, async (name) => {
+    for (const [form, ...urls] of await listTies()) {
+      const [first, second] = urls.map((url) => open(t, url));
+      const [seal, shared] = [TIE_FORMS[form](store), `${name}:${form}`];
+      const names = (own) => (form === 'second-name' ? [`${own}:${name}`, shared] : shared);
+      const token = (locks) => locks.request(shared, { ifAvailable: true }, (lock) => lock.token);
 
-    const renaming = {
-      seal: ({ token, backend }) => store.seal({ name: `tenant:${name}`, token, backend }),
-    };
-    await client.request(name, { seal: renaming }, () => {});
-    await assert.rejects(
-      client.acquire(name, { seal: [renaming, renaming] }),
-      pawl.StaleTokenError,
-    );
+      await first.request(names('a'), { seal }, () => {});
+      await assert.rejects(second.acquire(names('b'), { seal }), pawl.StaleTokenError, form);
+      assert.equal(await token(first), await token(second));
+    }
   });
 
   await test('a manual seal can be repeated', 3, async (name) => {

@@ -1,8 +1,10 @@
 import asyncio
+import gc
 import io
 import os
 import threading
 import tracemalloc
+import weakref
 
 import anyio
 import pytest
@@ -96,6 +98,70 @@ def test_bad_content_changes_nothing(report, replace):
         with pytest.raises(error) as _keeps_the_traceback:
             replace(content, report, CURRENT)
         assert state(report) == before
+
+
+class Flaky(io.BytesIO):
+    """Fails once after its first part, as a socket with a timeout can."""
+
+    has_failed = False
+
+    def read(self, size=4):
+        if self.tell() and not self.has_failed:
+            self.has_failed = True
+            raise TimeoutError
+        return super().read(min(size, 4))
+
+
+@pytest.mark.parametrize("wrap", [lambda file: file, lambda file: iter(file.read, b"")])
+def test_a_retry_cannot_publish_the_rest_of_a_failed_stream(report, replace, wrap):
+    content = wrap(Flaky(b"headtail"))
+    with pytest.raises(TimeoutError):
+        replace(content, report, CURRENT)
+    for _ in range(2):
+        with pytest.raises(pawl.InvalidArgument, match="open the stream again"):
+            replace(content, report, CURRENT)
+    assert report.read_bytes() == b"old"
+
+
+def test_a_failed_call_keeps_no_stream_alive_and_spends_no_list(report, replace):
+    stream, parts = Flaky(b"headtail"), [b"head", None]
+    for content in stream, parts:
+        with pytest.raises((TimeoutError, TypeError)):
+            replace(content, report, CURRENT)
+    stream = weakref.ref(stream)
+
+    def is_collected():
+        gc.collect()
+        return stream() is None
+
+    wait_until(is_collected)
+
+    parts[1] = b"tail"
+    replace(parts, report, CURRENT)
+    assert report.read_bytes() == b"headtail"
+
+
+@pytest.mark.parametrize("wrap", [lambda file: file, anyio.wrap_file, UploadFile])
+@in_event_loop
+async def test_a_retry_cannot_publish_the_rest_of_a_cancelled_stream(report, wrap, monkeypatch):
+    def write(*_):
+        reached.set()
+        resume.wait()
+
+    reached, resume = threading.Event(), threading.Event()
+    content = wrap(io.BytesIO(bytes(600_000)))
+    with monkeypatch.context() as patch:
+        patch.setattr(pawl._native, "draft_write", write)
+        task = asyncio.create_task(pawl.fenced_replace_async(content, report, CURRENT))
+        await asyncio.to_thread(reached.wait)
+        task.cancel()
+        resume.set()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+
+    with pytest.raises(pawl.InvalidArgument, match="open the stream again"):
+        await pawl.fenced_replace_async(content, report, CURRENT)
+    assert report.read_bytes() == b"old"
 
 
 @in_event_loop

@@ -5,16 +5,13 @@ import os
 import subprocess
 import sys
 import threading
-from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 from unittest.mock import Mock
 
 import asyncpg
-import libraries
 import psycopg
 import psycopg_pool
 import pytest
-import redis
 from libraries import Library, enter, finish
 from support import DEADLINE, REDIS, grant, in_event_loop
 
@@ -141,19 +138,26 @@ def test_a_seal_that_has_not_run_is_refused(locks, name):
         assert finish(locks.inspect(name)) == []
 
 
-@pytest.mark.parametrize("rebuilds", [False, True])
-def test_a_store_that_passes_the_token_on_is_strict(locks, rebuilds, name, tmp_path):
-    def seal(lock):
-        with ThreadPoolExecutor() as thread:
-            thread.submit(pawl.seal, tmp_path, pawl.Grant(*lock) if rebuilds else lock).result()
+@pytest.mark.parametrize("result", [False, 0])
+def test_a_seal_that_returns_a_refusal_does_not_pass(locks, result, name):
+    for seal in (lambda lock: result), suit(locks, lambda lock: result):
+        with pytest.raises(TypeError, match="must raise pawl.StaleToken"):
+            hold(locks, "block", name, never, seal=SimpleNamespace(seal=seal))
+        assert finish(locks.inspect(name)) == []
 
-    def tie(lock):
-        pawl.seal(tmp_path, grant(name, lock.token))
 
-    store = SimpleNamespace(seal=seal)
+def test_an_object_with_every_attribute_is_not_a_store(locks, name):
+    class Database:  # like PyMongo's
+        def __getattr__(self, name):
+            return never
+
+    with pytest.raises(TypeError, match="MongoDB, pass an object with a method seal"):
+        hold(locks, "block", name, never, seal=Database())
+
+
+def test_a_manual_seal_through_a_store_of_your_own_is_repeatable(locks, name, tmp_path):
+    store = SimpleNamespace(seal=lambda lock: pawl.seal(tmp_path, pawl.Grant(*lock)))
     hold(locks, "block", name, lambda lock: pawl.seal(store, lock), seal=store)
-    with pytest.raises(pawl.StaleToken):
-        hold(locks, "block", name, never, seal=[SimpleNamespace(seal=tie), store])
 
 
 def test_djangos_connection_names_the_form_for_asyncio(installed, name):
@@ -218,19 +222,6 @@ def test_a_cancelled_seal_frees_the_lock_and_the_connection(driver, installed, c
             finish(asyncio.wait_for(cancel(locks, db), DEADLINE))
             assert client.inspect(name) == []
         library.acquire(name, seal=db)
-
-
-@pytest.mark.parametrize("kind", [*libraries.ALL, "redis", "directory"])
-def test_only_one_of_two_grants_with_one_token_passes(kind, installed, name, tmp_path):
-    def tie(event):
-        if event.type == "granted":
-            pawl.seal(store, grant(name, event.token))
-
-    store = redis.from_url(REDIS) if kind == "redis" else tmp_path
-    if kind in libraries.ALL:
-        store = installed(kind).engine().connect()
-    with pawl.Client(REDIS, on_event=tie) as locks, pytest.raises(pawl.StaleToken):
-        locks.acquire(name, seal=store)
 
 
 def test_a_database_that_is_named_twice_refuses_its_own_token(library, name):

@@ -3,7 +3,9 @@
 import asyncio
 import inspect
 import os
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Iterable, Iterator
+import weakref
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Collection, Iterable, Iterator
+from contextlib import contextmanager
 from typing import Any, Protocol
 
 from . import _native
@@ -14,6 +16,9 @@ from ._steps import needs_await
 from ._types import Duration, GrantLike, Path, absolute_path, to_ms
 
 _PART_SIZE = 256 * 1024
+
+# By ID, each stream that a call has read only in part, or a weak reference to it.
+_unfinished: dict[int, object] = {}
 
 
 class _Reader(Protocol):
@@ -44,6 +49,7 @@ def fenced_replace(
     Args:
         content: Bytes, an iterable of bytes, or a binary file, which is read from its position and
             stays open. If reading raises, `path` is unchanged. For an empty file, pass `b""`.
+            If a call stops in the middle of a stream, later calls refuse that object.
         lock: A lock with one name, or a `Grant`. It must have sealed the file's directory, or an
             enclosing one.
         single_use: Refuse a token that has already replaced a file.
@@ -52,7 +58,8 @@ def fenced_replace(
 
     Raises:
         StaleToken, WrongLock, BadToken: As for `fence`. The file is unchanged.
-        InvalidArgument: The token has not sealed the directory, or a stream yields no bytes.
+        InvalidArgument: The token has not sealed the directory, or a stream yields no bytes or
+            has been read in part.
         Denied: A path is missing, or permission is denied.
         Unsafe: The fence is damaged, or `path` is not a regular file.
         Timeout: Other writers kept the fence locked.
@@ -60,8 +67,9 @@ def fenced_replace(
     draft = _Draft(content, path, lock)
     try:
         call(draft.open, timeout, writer, single_use)
-        for part in _parts(content):
-            call(draft.write, part)
+        with _reading(content):
+            for part in _parts(content):
+                call(draft.write, part)
         call(draft.publish)
     finally:
         call(draft.close)
@@ -85,8 +93,9 @@ async def fenced_replace_async(
     draft = _Draft(content, path, lock)
     try:
         await call_async(draft.open, timeout, writer, single_use)
-        async for part in _parts_async(content):
-            await call_async(draft.write, part)
+        with _reading(content):
+            async for part in _parts_async(content):
+                await call_async(draft.write, part)
         await call_async(draft.publish)
     finally:
         await asyncio.shield(call_async(draft.close))
@@ -135,6 +144,33 @@ class _Draft:
     def close(self) -> None:
         self._closed = True
         self._handle = None
+
+
+@contextmanager
+def _reading(content: Any) -> Iterator[None]:
+    """Refuse a stream that an earlier block has not finished, because only its rest would be read.
+
+    Rewinding does not lift the refusal. A cancelled read can still be running in a thread, and
+    would take the first part.
+    """
+    is_iterable = isinstance(content, (Iterable, AsyncIterable))
+    if not (hasattr(content, "read") or (is_iterable and not isinstance(content, Collection))):
+        yield
+        return
+
+    key = id(content)
+    if key in _unfinished:
+        raise InvalidArgument(
+            "an earlier call has read a part of this stream, so the file would be incomplete; "
+            "open the stream again for each attempt, or pass bytes"
+        )
+    try:
+        _unfinished[key] = weakref.ref(content, lambda _: _unfinished.pop(key, None))
+    except TypeError:  # as for the result of map(), which must then keep its ID
+        _unfinished[key] = content
+
+    yield
+    del _unfinished[key]  # an exception skips this
 
 
 def _parts(content: Any) -> Iterator[object]:

@@ -109,7 +109,19 @@ class Seals:
 
 
 def _is_own(store: Any) -> bool:
-    return callable(getattr(store, "seal", None))
+    """Ignore `__getattr__`, with which PyMongo turns any name into a collection."""
+    owners = store, store.__class__  # a proxy reports the class of its target
+    is_defined = any(inspect.getattr_static(owner, "seal", None) for owner in owners)
+    return is_defined and callable(store.seal)
+
+
+def _check_own_result(result: object) -> None:
+    """`False` or a count of 0 looks like a refusal, which must not pass for a seal."""
+    if isinstance(refuse_deferred(result), int) and not result:
+        raise TypeError(
+            f"the store's seal returned {result}; it must raise pawl.StaleToken to refuse a token, "
+            "and otherwise return None"
+        )
 
 
 @contextmanager
@@ -144,7 +156,7 @@ def _seal_store(store: Any, lock: GrantLike, seal_id: int) -> None:
     if _is_own(store):
         for grant in grants_of(lock):
             with _delegating(grant, seal_id):
-                refuse_deferred(store.seal(grant))
+                _check_own_result(store.seal(grant))
     elif isinstance(store, _PATHS):
         call(_seal_directory, absolute_path(store), grants_of(lock), seal_id)
     else:
@@ -168,7 +180,7 @@ async def _seal_own_async(store: Any, grant: Grant) -> None:
     else:
         # A thread cannot be cancelled, and the caller must not use its connection meanwhile.
         result = await complete(asyncio.to_thread(store.seal, grant))
-    refuse_deferred(await result if inspect.isawaitable(result) else result)
+    _check_own_result(await result if inspect.isawaitable(result) else result)
 
 
 def _seal_directory(directory: bytes, grants: list[Grant], seal_id: int) -> None:

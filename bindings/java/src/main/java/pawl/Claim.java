@@ -3,6 +3,8 @@ package pawl;
 import java.sql.SQLException;
 import java.util.Comparator;
 import java.util.List;
+import java.util.Queue;
+import java.util.concurrent.ConcurrentLinkedQueue;
 
 /**
  * The grant of one name, with what only pawl needs to know about it.
@@ -11,8 +13,8 @@ import java.util.List;
  */
 record Claim(String name, long token, String backend, boolean shared, long sealId)
     implements Grant {
-  /** What this thread's acquisition is sealing. An application's store may pass on a copy of it. */
-  private static final ThreadLocal<Claim> SEALING = new ThreadLocal<>();
+  /** The tokens that acquisitions are sealing, once for each acquisition. */
+  private static final Queue<Long> SEALING = new ConcurrentLinkedQueue<>();
 
   Claim {
     if (backend == null || backend.isEmpty()) {
@@ -26,7 +28,7 @@ record Claim(String name, long token, String backend, boolean shared, long sealI
 
   /** Sorts the names of a set, so that two holders cannot deadlock on its fences. */
   static List<Claim> all(Grant lock) {
-    if (!(lock instanceof LockView held)) return List.of(exclusive(lock).restoreSealId());
+    if (!(lock instanceof LockView held)) return List.of(exclusive(lock).keepStrict());
     return held.acquisition.names.stream()
         .map(held::grant)
         .map(Claim::exclusive)
@@ -36,22 +38,24 @@ record Claim(String name, long token, String backend, boolean shared, long sealI
   }
 
   void sealStrictly(Store store, long id) throws SQLException {
-    Claim outer = SEALING.get();
-    SEALING.set(strict(id));
+    SEALING.add(token);
     try {
-      store.seal(SEALING.get());
+      store.seal(strict(id));
     } finally {
-      SEALING.set(outer);
+      SEALING.remove(token);
     }
   }
 
-  private Claim restoreSealId() {
-    Claim original = SEALING.get();
-    boolean isCopy = sealId == 0 && original != null && original.token == token;
-    return isCopy ? strict(original.sealId) : this;
+  /**
+   * An application's store may rebuild a grant, with another name or in another thread. So while an
+   * acquisition seals a token, every seal of that token is strict. A chance match could only refuse
+   * a repeated seal.
+   */
+  private Claim keepStrict() {
+    return sealId == 0 && SEALING.contains(token) ? strict(Native.newSealId()) : this;
   }
 
-  Claim strict(long id) {
+  private Claim strict(long id) {
     return new Claim(name, token, backend, shared, id);
   }
 

@@ -5,6 +5,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import java.io.ByteArrayInputStream;
 import java.io.IOException;
 import java.io.InputStream;
+import java.io.OutputStream;
 import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.SQLException;
@@ -40,7 +41,7 @@ public final class Fences {
   private static final String PROBE = " /* probe */"; // PAWL_PROBE
   private static final int CHUNK_BYTES = 64 * 1024;
 
-  /** Sends EVAL to Redis, and waits for the reply. */
+  /** Sends EVAL to Redis, and waits for the reply. It must not retry, or a script can run twice. */
   @FunctionalInterface
   public interface Evaluator<T> {
     T eval(String script, List<String> keys, List<String> arguments);
@@ -101,7 +102,10 @@ public final class Fences {
 
   /**
    * Like {@link #replace(Grant, byte[], Path)}, in constant memory. It reads the stream to its end,
-   * and does not close it. If the stream throws, the file is unchanged.
+   * and leaves it open. If the stream throws, the file is unchanged.
+   *
+   * <p>A call that fails in the middle of the stream closes it, and discards what it still yields.
+   * A retry with the same stream then fails, instead of publishing only the rest.
    *
    * @throws IllegalArgumentException if the stream yields no bytes, because it may have been read
    *     before; for an empty file, pass {@code new byte[0]}
@@ -138,13 +142,7 @@ public final class Fences {
                     Native.encodeName(lock.backend()),
                     singleUse));
     try {
-      boolean isEmpty = true;
-      while (true) {
-        byte[] chunk = content.readNBytes(CHUNK_BYTES);
-        if (chunk.length == 0) break;
-        blocking.run(() -> Native.writeDraft(draft, name, chunk));
-        isEmpty = false;
-      }
+      boolean isEmpty = fillDraft(draft, name, content) == 0;
       if (isEmpty && !mayBeEmpty) {
         throw new IllegalArgumentException(
             Native.about(
@@ -155,6 +153,32 @@ public final class Fences {
       blocking.run(() -> Native.publishDraft(draft, name));
     } finally {
       blocking.run(() -> Native.closeDraft(draft));
+    }
+  }
+
+  /** Returns the number of bytes. */
+  private static long fillDraft(long draft, byte[] name, InputStream content) throws IOException {
+    try {
+      long size = 0;
+      while (true) {
+        byte[] chunk = content.readNBytes(CHUNK_BYTES);
+        if (chunk.length == 0) return size;
+        Threads.Blocking.SHARED.run(() -> Native.writeDraft(draft, name, chunk));
+        size += chunk.length;
+      }
+    } catch (Throwable failure) {
+      discard(content);
+      throw failure;
+    }
+  }
+
+  /** Closes first, so that it does not wait for the rest of a file or a connection. */
+  private static void discard(InputStream content) {
+    try {
+      content.close();
+      content.transferTo(OutputStream.nullOutputStream());
+    } catch (IOException | RuntimeException expected) {
+      // Most streams cannot be read once they are closed.
     }
   }
 

@@ -11,7 +11,8 @@ import javax.sql.DataSource;
  * LockOptions#withSeal}. Two results of {@code of} are equal if their arguments are equal.
  *
  * <p>An acquisition calls your own implementation once for each name of the lock. If it delegates
- * to one of pawl's stores in the same thread, that seal is strict too.
+ * to one of pawl's stores, that seal is strict too. It must throw to refuse a token. Java drops the
+ * result of a lambda such as {@code lock -> trySeal(lock)}, so pawl cannot see a {@code false}.
  */
 @FunctionalInterface
 public interface Store {

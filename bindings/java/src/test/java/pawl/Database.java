@@ -115,7 +115,7 @@ final class Database implements AutoCloseable {
     assertThrows(WrongLockException.class, () -> library.increment(List.of(local)));
     assertThrows(StaleTokenException.class, () -> library.seal(older));
     assertThrows(WrongLockException.class, () -> library.seal(local));
-    checkTies(library::seal);
+    Ties.check(library::seal);
 
     var autocommit = assertThrows(IllegalArgumentException.class, () -> library.fence(newer));
     String expected = "lock \"" + name + "\": no transaction";

@@ -6,6 +6,7 @@ import static pawl.Services.*;
 import io.lettuce.core.RedisClient;
 import io.lettuce.core.ScriptOutputType;
 import io.lettuce.core.api.sync.RedisScriptingCommands;
+import io.lettuce.core.cluster.ClusterClientOptions;
 import io.lettuce.core.cluster.RedisClusterClient;
 import io.r2dbc.spi.ConnectionFactories;
 import java.net.URI;
@@ -17,6 +18,7 @@ import java.sql.SQLException;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.FutureTask;
+import java.util.function.Supplier;
 import javax.sql.DataSource;
 import liquibase.Liquibase;
 import liquibase.database.jvm.JdbcConnection;
@@ -347,33 +349,51 @@ class FencesTest {
     try (var jedis =
         service.equals("redis")
             ? new UnifiedJedis(address, config)
-            : new JedisCluster(Set.of(address), config)) {
+            : new JedisCluster(Set.of(address), config, 1, LONG)) {
       checkScripts(jedis::eval);
+      checkLostReply(jedis::eval);
     }
   }
 
   @Test
   void lettuce() throws Exception {
+    var options = ClusterClientOptions.builder().autoReconnect(false).build();
     try (var client = RedisClient.create(url("redis"))) {
-      checkLettuce(client.connect().sync());
+      client.setOptions(options);
+      checkLettuce(() -> client.connect().sync());
     }
     try (var client = RedisClusterClient.create(url("redis_cluster"))) {
-      checkLettuce(client.connect().sync());
+      client.setOptions(options);
+      checkLettuce(() -> client.connect().sync());
     }
   }
 
-  private void checkLettuce(RedisScriptingCommands<String, String> redis) throws Exception {
+  private void checkLettuce(Supplier<RedisScriptingCommands<String, String>> connect)
+      throws Exception {
+    checkScripts(evaluator(connect.get()));
+    checkLostReply((s, keys, args) -> evaluator(connect.get()).eval(s, keys, args));
+  }
+
+  private Fences.Evaluator<Object> evaluator(RedisScriptingCommands<String, String> redis) {
     var type = ScriptOutputType.INTEGER;
-    checkScripts(
-        (s, keys, args) ->
-            redis.eval(s, type, keys.toArray(String[]::new), args.toArray(String[]::new)));
+    return (s, keys, args) ->
+        redis.eval(s, type, keys.toArray(String[]::new), args.toArray(String[]::new));
+  }
+
+  private void checkLostReply(Fences.Evaluator<Object> eval) throws Exception {
+    Grant lock = grant(uniqueName(), 1);
+    List<String> keys = List.of("{" + lock.name() + "}:runs");
+    String losing = "if redis.call('INCR', KEYS[1]) == 1 then return string.rep('x', 5e6) end";
+    Store.of(eval).seal(lock);
+    assertThrows(RuntimeException.class, () -> Fences.eval(lock, losing, keys, List.of(), eval));
+    assertEquals(1L, eval.eval("return redis.call('INCRBY', KEYS[1], 0)", keys, List.of()));
   }
 
   private void checkScripts(Fences.Evaluator<Object> eval) throws Exception {
     String script =
         "assert(#KEYS == 1 and #ARGV == 1) " + "return redis.call('INCRBY', KEYS[1], ARGV[1])";
 
-    checkTies(Store.of(eval));
+    Ties.check(Store.of(eval));
 
     // Several names reach several nodes.
     for (int i = 0; i < 8; i++) {

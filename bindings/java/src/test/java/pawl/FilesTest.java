@@ -3,10 +3,13 @@ package pawl;
 import static org.junit.jupiter.api.Assertions.*;
 import static pawl.Services.*;
 
+import java.io.BufferedInputStream;
 import java.io.ByteArrayInputStream;
+import java.io.FilterInputStream;
 import java.io.IOException;
 import java.io.InputStream;
 import java.io.SequenceInputStream;
+import java.net.SocketTimeoutException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Random;
@@ -14,6 +17,8 @@ import java.util.Set;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 @Timeout(120)
 class FilesTest {
@@ -52,6 +57,58 @@ class FilesTest {
     assertThrows(IOException.class, () -> Fences.replace(later, half, file));
     assertArrayEquals(content, Files.readAllBytes(file));
     assertEquals(Set.of("file", ".pawl-fences"), Set.of(directory.toFile().list()));
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void retryCannotPublishTheRestOfAStream(boolean canClose) throws Exception {
+    Path file = directory.resolve("file");
+    Store.of(directory).seal(later);
+    var bytes = new ByteArrayInputStream(new byte[200_000]);
+
+    // Like a socket with a timeout, it can be read after a failure.
+    var flaky =
+        new FilterInputStream(canClose ? new BufferedInputStream(bytes) : bytes) {
+          int reads;
+
+          @Override
+          public int read(byte[] buffer, int offset, int length) throws IOException {
+            if (++reads == 2) throw new SocketTimeoutException();
+            return super.read(buffer, offset, length);
+          }
+        };
+    assertThrows(SocketTimeoutException.class, () -> Fences.replace(later, flaky, file));
+    var error = assertThrows(Exception.class, () -> Fences.replace(later, flaky, file));
+    assertEquals(canClose ? IOException.class : IllegalArgumentException.class, error.getClass());
+    assertFalse(Files.exists(file));
+  }
+
+  @Test
+  void onlyTheFirstOfTwoGrantsWithOneTokenPasses() throws Exception {
+    Ties.check(Store.of(directory));
+  }
+
+  /** A directory accepts a token again from the same acquisition, so each needs its own ID. */
+  @Test
+  void twoRunsOfOneProgramCannotBothSeal() throws Exception {
+    String[] tie = Ties.list().get(0);
+    assertEquals("passed", sealInProcess(tie[1]));
+    assertEquals("refused", sealInProcess(tie[2]));
+  }
+
+  private String sealInProcess(String url) throws Exception {
+    String java = System.getProperty("java.home") + "/bin/java";
+    String classPath = System.getProperty("java.class.path");
+    String output =
+        run(
+            java,
+            "-XX:TieredStopAtLevel=1",
+            "-cp",
+            classPath,
+            "pawl.Ties",
+            url,
+            directory.toString());
+    return output.lines().reduce("", (before, last) -> last); // a JVM may print warnings first
   }
 
   @Test

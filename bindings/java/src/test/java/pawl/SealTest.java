@@ -54,6 +54,11 @@ class SealTest {
     steps.add("work");
   }
 
+  /** Raises the fence to the lock's token, which the acquisition's next store then finds there. */
+  private static Store twin(Store store) {
+    return lock -> store.seal(grant(lock.name(), lock.token()));
+  }
+
   private void workAndClose(Held lock) {
     work();
     lock.close();
@@ -90,11 +95,10 @@ class SealTest {
   @EnumSource
   void tieReleasesTheLockAndTheNextGrantSealsBeforeItsWork(Form form) throws Exception {
     Store store = Store.of(directory);
-    Store delegate = lock -> store.seal(Grant.of(lock.name(), lock.token(), lock.backend()));
-    assertThrows(StaleTokenException.class, () -> lockAndWork(form, twin(store), delegate));
+    assertThrows(StaleTokenException.class, () -> lockAndWork(form, twin(store), store));
     assertEquals(List.of(), client.inspect());
 
-    lockAndWork(form, delegate, recorder);
+    lockAndWork(form, store, recorder);
     assertEquals(List.of("seal", "work"), steps);
   }
 

@@ -70,22 +70,6 @@ final class Services {
     return new LockOptions().withSeal(stores);
   }
 
-  /** Acts as another holder that has received the same token, and seals first. */
-  static Store twin(Store store) {
-    return lock -> store.seal(((Claim) lock).strict(1));
-  }
-
-  static void checkTies(Store store) throws Exception {
-    String name = uniqueName();
-    try (var client = open("redis")) {
-      try (Held lock = client.acquire(name, sealing(store))) {
-        store.seal(lock); // a manual seal is repeatable
-      }
-      assertThrows(
-          StaleTokenException.class, () -> client.acquire(name, sealing(twin(store), store)));
-    }
-  }
-
   static String uniqueName() {
     return "java:" + UUID.randomUUID();
   }

@@ -1,0 +1,112 @@
+"""Two real grants with one token, in each form of bindings/common/ties."""
+
+import asyncio
+import os
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from types import SimpleNamespace
+
+import pytest
+import redis.asyncio
+from libraries import Library, enter, finish
+from support import REDIS, run_python
+
+import pawl
+
+BLOCKING = [
+    "directory",
+    "redis",
+    "psycopg/postgresql",
+    "pymysql/mysql",
+    "session/sqlite",
+]
+ASYNCHRONOUS = ["directory", "redis", "asyncpg/postgresql", "scoped-async/sqlite"]
+
+
+@pytest.fixture
+def ties(tmp_path):
+    lines = subprocess.check_output([os.environ["PAWL_TIES"], tmp_path], text=True).splitlines()
+    assert lines
+    return [line.split("\t") for line in lines]
+
+
+def in_form(form, store, is_async):
+    """Return the value of the option `seal`."""
+    seal = pawl.seal_async if is_async else pawl.seal
+
+    def passing_on(convert):
+        return SimpleNamespace(seal=lambda lock: seal(store, convert(lock)))
+
+    def copy(lock):
+        return pawl.Grant(lock.name, lock.token, lock.backend)
+
+    def rename(lock):
+        return pawl.Grant(f"tenant:{lock.name}", lock.token, pawl.UNKNOWN_BACKEND)
+
+    def in_thread(lock):
+        with ThreadPoolExecutor() as thread:
+            thread.submit(pawl.seal, store, copy(lock)).result()
+
+    async def in_task(lock):
+        await asyncio.create_task(pawl.seal_async(store, copy(lock)))
+
+    return {
+        "direct": store,
+        "copied": passing_on(copy),
+        "renamed": passing_on(rename),
+        "deferred": SimpleNamespace(seal=in_task if is_async else in_thread),
+        "second-store": [SimpleNamespace(seal=lambda lock: None), store],
+        "second-name": store,
+    }[form]
+
+
+@pytest.mark.parametrize(
+    "kind, is_async", [(kind, False) for kind in BLOCKING] + [(kind, True) for kind in ASYNCHRONOUS]
+)
+def test_only_the_first_of_two_grants_with_one_token_passes(
+    kind, is_async, ties, installed, name, tmp_path
+):
+    def token_of(url, names, **options):
+        with enter((pawl.AsyncClient if is_async else pawl.Client)(url), is_async) as locks:
+            try:
+                with enter(locks.lock(names, ttl=3600, **options), is_async) as lock:
+                    return lock.grants[-1].token
+            finally:
+                assert finish(locks.inspect(names[-1])) == []
+
+    with ExitStack() as stack:
+        if kind == "directory":
+            store = tmp_path
+        elif kind == "redis":
+            store = stack.enter_context(
+                enter((redis.asyncio if is_async else redis).from_url(REDIS), is_async)
+            )
+        else:
+            driver, dialect = kind.split("/")
+            store = stack.enter_context(Library(driver, installed(dialect)).connect())
+
+        for form, first, second in ties:
+            seal, shared = in_form(form, store, is_async), f"{name}:{form}"
+            is_set = form == "second-name"
+            token_of(first, [f"a:{name}"] * is_set + [shared], seal=seal)
+            with pytest.raises(pawl.StaleToken):
+                token_of(second, [f"b:{name}"] * is_set + [shared], seal=seal)
+                pytest.fail(f"a tie has passed in the form {form}")
+            assert token_of(first, [shared]) == token_of(second, [shared])
+
+
+def test_two_runs_of_one_program_cannot_both_seal_a_directory(ties, tmp_path):
+    """A directory accepts a token again from the same acquisition, so each needs its own ID."""
+    program = """
+        import random
+        random.seed(42)
+        try:
+            pawl.Client(url).acquire("a", seal=directory)
+            print("passed")
+        except pawl.StaleToken:
+            print("refused")
+    """
+    _, *urls = ties[0]
+    outputs = [run_python(program, url=url, directory=str(tmp_path)) for url in urls]
+    assert outputs == ["passed\n", "refused\n"]
