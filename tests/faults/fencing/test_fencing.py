@@ -267,10 +267,20 @@ def race(kind, naive):
         pause()
         return accepts(client, grant, (account, count + 1), pause)
 
+    def is_done():
+        if naive:  # A broken fence may refuse next to nothing.
+            return len(outcomes) >= 2 * RACE_OUTCOMES
+        return min(outcomes.count(True), outcomes.count(False)) >= RACE_OUTCOMES
+
     def racer(client):
-        while min(outcomes.count(True), outcomes.count(False)) < RACE_OUTCOMES:
+        while not is_done():
             start = time.monotonic()
-            outcomes.append(increment(client))
+            try:
+                outcomes.append(increment(client))
+            except pawl.InvalidArgument:
+                if not naive:
+                    raise
+                outcomes.append(False)  # A naive write to S3 can lower the fence below a seal.
             # Rest in proportion to the store's speed, so that both outcomes are common.
             time.sleep(random.uniform(0, min(1, 4 * (time.monotonic() - start))))
 
@@ -524,6 +534,27 @@ def test_a_write_with_one_fence_refuses_several_names(a, b):
             a.write(lock, (account, 1))
         a.write(lock.grants[0], (account, 2))
     assert b.read(lock.grants[0], account) == 2
+
+
+@on(stores.MongoDB)
+def test_mongodb_refuses_work_that_has_not_run(a, b):
+    async def coroutine(session):
+        pass
+
+    def generator(session):
+        yield
+
+    with locks.lock("deferred", seal=a.recipe) as lock:
+        for work in coroutine, generator:
+            with raises(TypeError, "has not run"):
+                a.recipe.write(lock, work)
+
+
+@on(stores.MongoDB)
+def test_a_database_of_pymongo_is_not_a_store(a, b):
+    for store in a.db.client, a.db, a.db.accounts:
+        with raises(TypeError, "Other stores"):
+            locks.acquire("raw", seal=store)
 
 
 @on(stores.S3)
