@@ -576,9 +576,62 @@ static char *play(const char *dialogue) {
     return text;
 }
 
+/* Returns the results of a dialogue without their numbers, messages and holders, or "" if it has
+ * none. The caller frees the string. */
+static char *result_kinds(const char *dialogue) {
+    static const char kept[] =
+        " ok rejected indeterminate failed skipped queued tie unbatched warns ";
+    char *kinds, *copy = strdup(dialogue);
+    size_t size;
+    FILE *stream = open_memstream(&kinds, &size);
+
+    for (char *rest = copy, *line; (line = strsep(&rest, "\n"));) {
+        if (*line != '=') continue;
+
+        /* The first part has the call and its result. An error ends the list. */
+        fputs(strsep(&line, ","), stream);
+        while (line) {
+            char *part = strsep(&line, ","), *word = next_word(&part);
+            bool is_error = *word == 'E' && *part == '(';
+            if (is_error || is_one_of(word, kept)) fprintf(stream, ", %s", word);
+            if (is_error) break;
+        }
+        fputc('\n', stream);
+    }
+    fclose(stream);
+    free(copy);
+    return kinds;
+}
+
+/* A dialogue with other results may no longer test what its title says. Prints the difference. */
+static bool changes_results(const char *dialogue, const char *actual) {
+    char *before = result_kinds(dialogue), *after = result_kinds(actual);
+    bool changes = *before && strcmp(before, after) != 0;
+    if (changes)
+        fprintf(stderr, "%.*s\nexpected:\n%sactual:\n%s\n", (int)strcspn(dialogue, "\n"), dialogue,
+                before, after);
+    free(before);
+    free(after);
+    return changes;
+}
+
+static bool write_file(const char *path, const char *text) {
+    FILE *file = fopen(path, "w");
+    if (file && fputs(text, file) >= 0 && fclose(file) == 0) return true;
+    perror(path);
+    return false;
+}
+
 int main(int argc, char **argv) {
+    bool records = argc > 2 && is_word(argv[2], "--record");
+    bool forces = records && argc > 3 && is_word(argv[3], "--force");
+    if (argc != 2 + records + forces) {
+        fprintf(stderr, "usage: %s FILE [--record [--force]]\n", argv[0]);
+        return 2;
+    }
+
     static char content[1 << 18];
-    FILE *file = argc > 1 ? fopen(argv[1], "r") : NULL;
+    FILE *file = fopen(argv[1], "r");
     size_t size = file ? fread(content, 1, sizeof content, file) : 0;
     if (size == 0 || size == sizeof content) return 2;
     fclose(file);
@@ -586,27 +639,30 @@ int main(int argc, char **argv) {
 
     char *recording;
     FILE *recorder = open_memstream(&recording, &size);
-    int count = 0, failures = 0;
+    int count = 0, failures = 0, refusals = 0;
     setvbuf(stdout, NULL, _IOLBF, 0);
 
     for (char *dialogue = content, *end; dialogue; dialogue = end ? end + 2 : NULL) {
         if ((end = strstr(dialogue, "\n\n"))) *end = 0;
         char *actual = play(dialogue);
         bool ok = strcmp(actual, dialogue) == 0;
-        if (!ok && argc == 2) fprintf(stderr, "expected:\n%s\nactual:\n%s\n", dialogue, actual);
+        if (!ok && !records) fprintf(stderr, "expected:\n%s\nactual:\n%s\n", dialogue, actual);
         printf("%s %d - %.*s\n", ok ? "ok" : "not ok", ++count, (int)strcspn(dialogue + 2, "\n"),
                dialogue + 2);
         fprintf(recorder, "%s\n%s", actual, end ? "\n" : "");
         failures += !ok;
+        refusals += records && !forces && changes_results(dialogue, actual);
         free(actual);
     }
     printf("1..%d\n", count);
-
     fclose(recorder);
-    if (argc > 2 && is_word(argv[2], "--record") && (file = fopen(argv[1], "w"))) {
-        fputs(recording, file);
-        fclose(file);
-    }
+
+    if (refusals > 0)
+        fprintf(stderr,
+                "nothing was recorded, because %d of the dialogues would have other results; "
+                "correct their replies, or add --force if the new results are right\n",
+                refusals);
+    bool succeeded = records ? refusals == 0 && write_file(argv[1], recording) : failures == 0;
     free(recording);
-    return failures > 0;
+    return !succeeded;
 }
