@@ -121,7 +121,7 @@ oldest_kubernetes() {
 # --- the newest versions ---
 
 redis_tests=(faults/redis/test_{access,errors,shared,tokens,cluster,doctor,restricted}.py
-    faults/redis/cluster.bats faults/redlock/test_doctor.py command/doctor.bats)
+    faults/test_readers.py faults/redis/cluster.bats faults/redlock/test_doctor.py command/doctor.bats)
 
 latest_redis() {
     use_redis 8

@@ -40,10 +40,24 @@ needs_seccomp() { "$DENY_SYSCALL" close_range true || skip "needs seccomp filter
     done
 }
 
-@test "a daemon hold refuses a socket directory of another user" {
-    install -d -o 4001 -m 777 tmp/pawl-hold-4003
-    TMPDIR=$PWD/tmp run -125 as-user 4003 pawl hold -d n
+# Guarantees: run-30
+@test "a daemon hold refuses a socket directory that is not private" {
+    export TMPDIR=$PWD/tmp
+    for case in 4001:777 4003:770 4003:707; do
+        install -d -o "${case%:*}" -m "${case#*:}" tmp/pawl-hold-4003
+        run -125 as-user 4003 pawl hold -d n 3>&-
+        assert_output_contains "must belong to this user"
+    done
+
+    # Only root can enter the private directory of another user.
+    install -d -o 4001 -m 700 run/pawl-hold
+    run -125 unshare -m sh -c 'mount -n --bind run /run && exec pawl hold -d -u file:run n' 3>&-
     assert_output_contains "must belong to this user"
+
+    rmdir tmp/pawl-hold-4003
+    install -d -o 4003 -m 700 private
+    ln -s ../private tmp/pawl-hold-4003
+    run -125 as-user 4003 pawl hold -d n 3>&-
 }
 
 @test "the owner of a directory can still use it after root has" {

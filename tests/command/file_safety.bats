@@ -55,7 +55,7 @@ plant() {
     [ "$(<protected)" = precious ]
 }
 
-# Guarantees: fence-16
+# Guarantees: fence-16 file-30
 @test "fences and receipts refuse files that another user planted" {
     for kind in file fifo symlink hardlink; do
         plant $kind public/r
@@ -91,17 +91,31 @@ plant() {
     put 4002 public/sub
 }
 
+@test "planted fences in a public directory do not bind its subdirectories" {
+    install -d -m 755 public/sub
+    as-user 4001 pawl fence exec --lock job --token 9 public -- true
+    put 0 public/sub
+}
+
 @test "fences refuse a directory in which anyone can remove files" {
     mkdir -m 777 open
     both_fail 119 0 open
     [ -z "$(ls -A open)" ]
+
+    put 0 group
+    chmod o+w group/.pawl-fences
+    both_fail 119 0 group
 }
 
+# Guarantees: file-30
 @test "a planted link is refused as the directory of locks or data" {
     mkdir private
     as-user 4001 ln -s ../private public/link
-    run -119 pawl run -u file:public/link job true
-    both_fail 119 0 public/link
+    ln -s public/link own-link
+    for path in public/link public/link/ own-link; do
+        run -119 pawl run -u file:$path job true
+        both_fail 119 0 $path
+    done
     [ -z "$(ls -A private)" ]
 }
 
@@ -145,4 +159,15 @@ plant() {
     sort -cnu tokens
     [ "$(ls public/.pawl.tokens.0.* | wc -l)" = 1 ]
     [ "$(<protected)" = precious ]
+}
+
+# Guarantees: run-30
+@test "only a configuration of root may share a password with its group" {
+    printf 'url = file:public\n[p]\nurl = redis://u:hush@h\n' >config
+    for case in 0:640:1 0:604:125 0:602:125 4001:600:1 4001:640:125 4001:620:125 4001:604:125; do
+        IFS=: read -r owner mode expected <<<"$case"
+        chown "$owner" config
+        chmod "$mode" config
+        PAWL_CONFIG=$PWD/config run "-$expected" pawl who n
+    done
 }

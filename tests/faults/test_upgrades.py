@@ -18,6 +18,7 @@ import pytest
 from faults.fencing.binding import pawl
 from faults.postgresql.common import raises
 from harness import command, servers
+from harness.refusals import assert_keeps_failing
 from harness.libpawl import Client, Unsafe
 from harness.process import SOURCE, defer, run, scope, temporary_directory
 from harness.timing import FULL, SLACK, TTL, takes, wait_until
@@ -326,8 +327,8 @@ def assert_refused(db, advice):
     with raises(pawl.Unsafe, advice):
         db.write(7)
     if db.url:
-        with scope(), raises(Unsafe, advice):
-            Client(db.url).cycle()
+        with scope():
+            assert_keeps_failing(Unsafe, re.escape(advice), Client(db.url).cycle)
         assert advice in command.pawl("doctor", db.url, status=119)
         assert advice in command.pawl("fence", "show", db.url, status=119)
 

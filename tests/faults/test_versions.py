@@ -14,8 +14,9 @@ import struct
 import threading
 
 import pytest
+from harness.refusals import assert_keeps_failing
 from harness.command import make_certificate, pawl
-from harness.libpawl import Client, Timeout, Unsupported
+from harness.libpawl import Client, Invalid, Timeout, Unsupported
 from harness.process import defer
 from harness.proxy import Proxy
 from harness.servers import (
@@ -174,12 +175,11 @@ def test_old_etcd_member_is_refused_after_a_failover_and_by_doctor():
     client = Client(url)
     client.cycle()
     new.disconnect()
-    with pytest.raises(Unsupported, match="runs etcd 3.3"):
-        client.cycle()
+    assert_keeps_failing(Unsupported, "runs etcd 3.3", client.cycle)
 
 
 def serve_http2(replies, tls=None):
-    """Answer each connection's requests with these (headers, body), and repeat the last one."""
+    """Answer each connection's requests with these (headers, body), and then start again."""
     DATA, HEADERS, SETTINGS, END_STREAM, END_HEADERS = 0, 1, 4, 1, 4
 
     def frame(kind, flags, stream, payload):
@@ -193,7 +193,7 @@ def serve_http2(replies, tls=None):
             length_and_kind, _, stream = struct.unpack(">IBI", head)
             file.read(length_and_kind >> 8)
             if length_and_kind & 255 == HEADERS:
-                headers, body = replies[min(stream // 2, len(replies) - 1)]
+                headers, body = replies[stream // 2 % len(replies)]
                 block = "".join(
                     f"\0{len(name):c}{name}{len(value):c}{value}" for name, value in headers.items()
                 )
@@ -212,6 +212,14 @@ def serve_http2(replies, tls=None):
     defer(server.server_close)
     defer(server.shutdown)
     return f"127.0.0.1:{server.server_address[1]}"
+
+
+def serve_kubernetes(*replies):
+    """Return the URL of an API server with these replies."""
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(*make_certificate("ca"))
+    tls.set_alpn_protocols(["h2"])
+    return f"kubernetes://{serve_http2(replies, tls)}?cacert=ca.crt"
 
 
 def http(status, **fields):
@@ -238,8 +246,10 @@ NO_USER = grpc(3, "etcdserver: user name is empty")
     ],
 )
 def test_etcd_that_hides_its_version(replies, status, text):
-    address = serve_http2([*replies, grpc(7, "next request")])
+    address = serve_http2([*replies, *[grpc(7, "next request")] * 20])
     assert text in pawl(*run_job(f"etcd://{address}"), status=status)
+    if status == REFUSED:
+        assert_keeps_failing(Unsupported, text, Client(f"etcd://{address}").acquire)
 
 
 @pytest.mark.parametrize(
@@ -263,12 +273,21 @@ def test_etcd_that_hides_its_version(replies, status, text):
     ],
 )
 def test_kubernetes_version_is_checked_before_the_first_write(reply, status, text):
-    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    tls.load_cert_chain(*make_certificate("ca"))
-    tls.set_alpn_protocols(["h2"])
     no_lease = http(404, details={"kind": "leases"})
-    address = serve_http2([no_lease, reply, http(401, message="next request")], tls)
-    assert text in pawl(*run_job(f"kubernetes://{address}?cacert=ca.crt"), status=status)
+    denials = [http(401, message="next request")] * 20 if status == DENIED else []
+    url = serve_kubernetes(no_lease, reply, *denials)
+    assert text in pawl(*run_job(url), status=status)
+    if status == REFUSED:
+        assert_keeps_failing(Unsupported, re.escape(text), Client(url).acquire)
+
+
+def test_missing_namespace_of_kubernetes_is_reported_each_time():
+    no_leases = {":status": "200", "date": "Mon, 01 Jan 2024 00:00:00 GMT"}, b'{"items": []}'
+
+    # This reply also passes for the version, which a client requests only once.
+    missing = http(404, message="no such namespace", gitVersion="v1.30.0")
+    url = serve_kubernetes(no_leases, missing, missing, *[no_leases, missing] * 9)
+    assert_keeps_failing(Invalid, "create the namespace", Client(url).inspect, None)
 
 
 @pytest.mark.slow

@@ -11,8 +11,8 @@ from harness.servers import BACKENDS
 from harness.timing import FULL, PATIENCE, let_pass, readable, wait_until
 
 
-def await_queue(client, length):
-    wait_until(lambda: sum(not entry.held for entry in client.inspect()) == length)
+def await_queue(client, length, name="n"):
+    wait_until(lambda: sum(not entry.held for entry in client.inspect(name)) == length)
 
 
 def start_waiter(url, name="n"):

@@ -151,11 +151,15 @@ MYSQL = [
 
 LOGIN = f"app:{PASSWORD}@localhost:PORT"
 THREE = f"{LOGIN},localhost:PORT,localhost:PORT"
+BY_ADDRESS = f"app:{PASSWORD}@127.0.0.1:PORT"  # No certificate is valid for this address.
+SECOND = f"app:{PASSWORD}@localhost:1,localhost:PORT"  # The first host refuses connections.
 
 # The starts of each backend's URLs, and their rows. Each PORT is another port of the same host.
 TABLE = {
     "redis": [
         (f"rediss://{LOGIN}?", OWN_TLS + REDIS_CONTRADICTIONS + REDIS_SPELLINGS),
+        (f"rediss://{BY_ADDRESS}?", [("cacert=private.crt", NOBODY)]),
+        (f"rediss://{SECOND}?", [("cacert=private.crt", PRIVATE)]),
         (f"redis://{LOGIN}", [("?ssl=true", SYSTEM), ("/0&ssl=true", INVALID)]),
         (
             f"redis+sentinel://{LOGIN}/main?sentinel-password={PASSWORD}&tls=on&",
@@ -166,6 +170,8 @@ TABLE = {
     "redlock": [(f"redlocks://{THREE}?", OWN_TLS + REDIS_CONTRADICTIONS)],
     "postgresql": [
         (f"postgresql://{LOGIN}/app?", POSTGRESQL + POSTGRESQL_SOURCES),
+        (f"postgresql://{BY_ADDRESS}/app?", [("sslmode=verify-full", NOBODY)]),
+        (f"postgresql://{SECOND}/app?", [("sslmode=verify-full", SYSTEM)]),
         (f"jdbc:postgresql://{LOGIN}/app", [("&sslmode=verify-full", INVALID)]),
         (f"postgresql:host=localhost port=PORT user=app password={PASSWORD} dbname=app", KEYWORDS),
     ],
@@ -222,12 +228,17 @@ class Impostor:
     def __init__(self, host):
         self.heard = b""
         self._serving = []  # a lock for each port
-        self._context = None
-        if HOSTS[host]:
-            self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-            self._context.load_cert_chain(f"{host}.crt", f"{host}.key")
-            self._context.set_alpn_protocols(["h2", "postgresql"])
+        self.pose_as(host)
         self.ports = [self._listen() for _ in range(3)]
+
+    def pose_as(self, host):
+        """Use the certificate of this host for new connections."""
+        context = None
+        if HOSTS[host]:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            context.load_cert_chain(f"{host}.crt", f"{host}.key")
+            context.set_alpn_protocols(["h2", "postgresql"])
+        self._context = context
 
     def take_heard(self):
         """Return and forget `heard`, once the connections of a client that has failed are over."""
@@ -289,7 +300,9 @@ class PostgreSQLImpostor(Impostor):
 
 
 class MySQLImpostor(Impostor):
-    """Asks for the password with the plugin mysql_clear_password."""
+    """Asks for the password with `plugin`. If that is None, it asks for a local file instead."""
+
+    first_plugin, plugin = b"mysql_native_password", b"mysql_clear_password"
 
     def _serve(self, connection):
         def send(number, body):
@@ -299,11 +312,11 @@ class MySQLImpostor(Impostor):
             [header] = struct.unpack("<I", receive(connection, 4))
             return header >> 24, receive(connection, header & 0xFFFFFF)
 
-        flags = 0xA20F | (0x800 if self._context else 0)
+        flags = 0xA28F | (0x800 if self._context else 0)
         greeting = (
             b"\x0a8.0.40\0\1\0\0\0" + b"12345678\0" + struct.pack("<HBHHB", flags, 45, 2, 8, 21)
         )
-        send(0, greeting + bytes(10) + b"123456789012\0mysql_native_password\0")
+        send(0, greeting + bytes(10) + b"123456789012\0" + self.first_plugin + b"\0")
         number, login = packet()
         if len(login) == 32:  # asks for TLS
             connection = self._secure(connection)
@@ -311,10 +324,21 @@ class MySQLImpostor(Impostor):
 
         with connection:
             self.heard += login
-            send(number + 1, b"\xfemysql_clear_password\0" + b"12345678901234567890\0")
+            if self.plugin:  # The plugin "dialog" takes the byte 5 as a request for the password.
+                send(number + 1, b"\xfe" + self.plugin + b"\0\x05" + b"2345678901234567890\0")
+            else:
+                send(number + 1, b"\0\0\0\2\0\0\0")  # accepts the login
+                number, statement = packet()
+                self.heard += statement
+                send(number + 1, b"\xfbprivate.crt")
             number, answer = packet()
             self.heard += answer
             send(number + 1, b"\xff\x15\x04#28000Access denied")
+
+
+def impostor_for(backend, host):
+    kinds = {"mysql": MySQLImpostor, "postgresql": PostgreSQLImpostor}
+    return kinds.get(backend.partition("-")[0], Impostor)(host)
 
 
 def check_trust(backend, connect):
@@ -324,8 +348,7 @@ def check_trust(backend, connect):
     starts with SSL_CERT. It returns the text of the error. The working directory must be empty.
     """
     create_files()
-    kinds = {"mysql": MySQLImpostor, "postgresql": PostgreSQLImpostor}
-    hosts = {name: kinds.get(backend.partition("-")[0], Impostor)(name) for name in HOSTS}
+    hosts = {name: impostor_for(backend, name) for name in HOSTS}
     failures = []
 
     for start, rows in TABLE[backend]:

@@ -2,11 +2,13 @@
 
 from pathlib import Path
 
+import functools
 import pytest
 from harness.command import make_certificate, pawl
 from harness.libpawl import DEGRADED, Client, Denied, Invalid, Unreachable
 from harness.process import run
 from harness.proxy import Proxy
+from harness.refusals import assert_keeps_failing
 from harness.servers import Etcd, etcd_cluster
 from harness.timing import FULL, PATIENCE, TTL, wait_until
 
@@ -23,9 +25,8 @@ def tls_member(name, *options, start=True):
 
 
 def assert_refused(url, error, message):
-    with pytest.raises(error, match=message) as raised:
-        Client(url).acquire(wait=0)
-    assert "p@:" not in str(raised.value)
+    client = functools.cache(lambda: Client(url))  # An invalid URL is refused here.
+    assert "p@:" not in assert_keeps_failing(error, message, lambda: client().acquire(wait=0))
 
 
 # Guarantees: etcd-17

@@ -335,20 +335,6 @@ def test_etcdctl_waits_for_readers_and_blocks_later_ones(etcd, directory):
     assert writer.wait(PATIENCE) == 0
 
 
-def test_reader_joins_when_the_writer_ahead_gives_up(etcd):
-    readers, writer = Client(etcd.url), Client(etcd.url)
-    readers.acquire(shared=True)
-    writer.start()
-    etcd.await_keys(2)
-    late = readers.start(shared=True)
-    etcd.await_keys(3)
-    assert not readers.next_event()
-
-    writer.close_patiently()
-    late.await_grant()
-    assert queue(readers) == "r0 r0"
-
-
 # Guarantees: etcd-20
 def test_expired_reader_does_not_affect_other_readers(etcd):
     expired = Client(etcd.url).acquire(shared=True)

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from harness.libpawl import FAILED, Client, Denied, Error, Invalid, Unsafe
 from harness.process import Child, run
+from harness.refusals import assert_keeps_failing
 from harness.timing import PATIENCE, wait_until
 
 NOBODY = 65534
@@ -21,8 +22,7 @@ def cycle(name="n"):
 
 def assert_refused(fragment, name="n"):
     for wait in 0, PATIENCE:
-        with pytest.raises(Unsafe, match=fragment):
-            Client("file:.").acquire(name, wait)
+        assert_keeps_failing(Unsafe, fragment, Client("file:.").acquire, name, wait)
 
 
 def succeeds_as_nobody(function):
@@ -103,14 +103,14 @@ def test_overwritten_lock_file_is_refused(operation):
     with open("n", "w") as file:
         print(4711, file=file, flush=True)
         fcntl.flock(file, operation)
-        with pytest.raises(Unsafe):
-            client.acquire()
+        assert_keeps_failing(Unsafe, None, client.acquire)
     assert Path("n").read_text() == "4711\n"
 
     os.truncate("n", 0)
     client.cycle()
 
 
+# Guarantees: file-30
 @needs_root
 def test_file_of_another_user_is_trusted_only_in_a_private_directory(directory):
     cycle()

@@ -73,21 +73,6 @@ fails() {
     sql "DELETE FROM pawl_lease WHERE token = 3"
 }
 
-@test "a statement that loses a deadlock or a cluster's conflict is repeated" {
-    url=mysql://pawl:secret@$at/conflict
-    sql 'CREATE DATABASE conflict'
-    pawl init "$url"
-
-    # The first two statements of each connection fail, as on Galera and with Group Replication.
-    sql "DELIMITER //
-        CREATE TRIGGER conflict.lose BEFORE INSERT ON conflict.pawl_lease FOR EACH ROW BEGIN
-            SET @tries = IFNULL(@tries, 0) + 1;
-            IF @tries = 1 THEN SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213; END IF;
-            IF @tries = 2 THEN SIGNAL SQLSTATE '40000' SET MYSQL_ERRNO = 3101; END IF;
-        END //"
-    pawl run -n -u "$url" job true
-}
-
 # Guarantees: mysql-3
 @test "tokens rise after a deleted row, TRUNCATE and a restore, and if the clock is behind" {
     last=$(token rising)

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from faults.redis.probe import Probe
 from harness.command import doctor_problems, make_certificate, pawl, skewed_environment
-from harness.libpawl import Client
+from harness.libpawl import Client, Denied, Unreachable, Unsafe
 from harness.process import run
 from harness.proxy import Proxy
 from harness.servers import MySQL
@@ -113,6 +113,44 @@ def test_each_connection_prepares_the_statements_that_it_repeats(mysql):
         for _ in range(4):
             client.cycle()
         assert count_prepared_runs(mysql) > 0
+
+
+def before_each_write(server, body):
+    """Run `body` before each change of a lease. @tries counts these calls in each connection."""
+    for event in "INSERT", "UPDATE":
+        server(f"""DELIMITER //
+            CREATE TRIGGER on_{event} BEFORE {event} ON pawl_lease FOR EACH ROW BEGIN
+                SET @tries = IFNULL(@tries, 0) + 1;
+                {body}
+            END //""")
+
+
+def test_statement_that_loses_a_deadlock_or_a_conflict_is_repeated(mysql):
+    """The second error is that of Group Replication. Galera reports its conflicts as deadlocks."""
+    before_each_write(
+        mysql,
+        """IF @tries % 3 = 1 THEN SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213; END IF;
+        IF @tries % 3 = 2 THEN SIGNAL SQLSTATE '40000' SET MYSQL_ERRNO = 3101; END IF;""",
+    )
+    probe = Probe(mysql.url, backend="mysql")
+    for number in range(4):
+        lock = probe.hold(f"n{number}")
+        assert lock.renew()
+        assert lock.release()
+    assert count_prepared_runs(mysql) > 0
+
+
+def test_text_and_prepared_statements_report_the_same_errors(mysql):
+    errors = {1142: Denied, 1146: Unsafe, 1048: Unsafe, 1047: Unreachable}
+    signal = "IF NEW.name = '{0}' THEN SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = {0}; END IF;"
+    before_each_write(mysql, "".join(map(signal.format, errors)))
+
+    for number, error in errors.items():
+        new, used = (Probe(mysql.url, backend="mysql") for _ in range(2))
+        cycle_three_times(used)
+        for probe in new, used:
+            with pytest.raises(error, match=rf"\({number}\)"):
+                probe.hold(str(number))
 
 
 def test_one_new_row_in_61_starts_a_sweep():

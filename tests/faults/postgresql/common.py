@@ -8,7 +8,8 @@ import socket
 import struct
 
 import pytest
-from harness.libpawl import Client
+from harness.refusals import assert_keeps_failing
+from harness.libpawl import Unreachable, Client
 from harness.process import defer, scope
 from harness.servers.base import Service
 from harness.timing import wait_until
@@ -101,8 +102,12 @@ def next_token(url):
 
 def connect_fails(url, error, fragment=""):
     """Assert that a new client cannot connect, and return the message."""
-    with scope(), raises(error, fragment) as caught:
-        Client(url).connect(wait=5)
+    with scope():
+        client = Client(url)
+        if error is not Unreachable:
+            return assert_keeps_failing(error, re.escape(fragment), client.connect)
+        with raises(error, fragment) as caught:
+            client.connect(wait=5)
     return str(caught.value)
 
 

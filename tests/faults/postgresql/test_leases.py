@@ -297,7 +297,7 @@ def test_waiter_behind_an_advisory_lock_neither_writes_nor_locks_the_row(db, url
     assert stays(lambda: db(version) == before, 1.5)
 
 
-def test_overlapping_readers_do_not_starve_a_writer(url, leases):
+def test_writer_keeps_its_claim_when_the_last_reader_leaves(url, leases):
     def replace_reader():
         try:
             readers.append(leases.acquire(wait=0, shared=True))

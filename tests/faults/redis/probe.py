@@ -2,13 +2,16 @@
 
 An operation returns True if it succeeded and False if the server declined it. It raises an error of
 libpawl if it certainly had no effect, and Indeterminate if it may have had one.
+
+A refused connection is tried again, and must be refused again.
 """
 
 import ctypes
 from ctypes import POINTER, c_bool, c_char_p, c_int, c_int64, c_void_p
 
-from harness.libpawl import Error, _Error
+from harness.libpawl import Error, Unreachable, _Error
 from harness.process import BUILD, defer
+from harness.refusals import assert_keeps_failing
 from harness.timing import LONG_TTL, PATIENCE
 
 library = ctypes.CDLL(BUILD / "tests/c/system/redis/probe.so")
@@ -58,7 +61,12 @@ class Probe(_Handle):
         defer(self._close)
         self._outcome(library.probe_open(self.handle, url.encode()))
         if connect:
-            self.connect()
+            try:
+                self.connect()
+            except Error as error:
+                if not isinstance(error, Unreachable):
+                    assert_keeps_failing(type(error), None, self.connect)
+                raise
 
     def _close(self):
         for attempt in self._attempts:
