@@ -34,9 +34,11 @@ initialize='"$PAWL_BIN" init "$PAWL_TEST_POSTGRESQL" && "$PAWL_BIN" init "$PAWL_
 check_binding() (
     language=${1%%-*}
     export PAWL_TEST_RUNTIME=${1:${#language}+1}
-    if [[ $PAWL_TEST_RUNTIME == [0-9]* ]]; then
+    version=$PAWL_TEST_RUNTIME
+    [ "$1" != python-latest ] || version=3.14 # pip would silently pick releases for an old Python
+    if [[ $version == [0-9]* ]]; then
         declare -A package=([python]=python [node]=nodejs [java]=openjdk [go]=go)
-        if ! prefix=$(conda_packages "$1" "${package[$language]}=$PAWL_TEST_RUNTIME"); then
+        if ! prefix=$(conda_packages "$language-$version" "${package[$language]}=$version"); then
             say "check: cannot install $1 from conda-forge; check that micromamba is in PATH"
             exit 1
         fi

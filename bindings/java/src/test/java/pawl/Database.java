@@ -63,7 +63,7 @@ final class Database implements AutoCloseable {
     }
 
     URI uri = URI.create(url("mysql"));
-    return "jdbc:mariadb://%s:%d%s?allowMultiQueries=true&user=%s"
+    return "jdbc:mariadb://%s:%d%s?sslMode=disable&allowMultiQueries=true&user=%s"
         .formatted(
             uri.getHost(),
             uri.getPort(),

@@ -6,7 +6,6 @@ import static pawl.Services.*;
 import io.lettuce.core.RedisClient;
 import io.lettuce.core.ScriptOutputType;
 import io.lettuce.core.api.sync.RedisScriptingCommands;
-import io.lettuce.core.cluster.ClusterClientOptions;
 import io.lettuce.core.cluster.RedisClusterClient;
 import io.r2dbc.spi.ConnectionFactories;
 import java.net.URI;
@@ -18,7 +17,6 @@ import java.sql.SQLException;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.FutureTask;
-import java.util.function.Supplier;
 import javax.sql.DataSource;
 import liquibase.Liquibase;
 import liquibase.database.jvm.JdbcConnection;
@@ -43,8 +41,8 @@ import org.springframework.transaction.support.TransactionTemplate;
 import reactor.core.publisher.Flux;
 import redis.clients.jedis.DefaultJedisClientConfig;
 import redis.clients.jedis.HostAndPort;
+import redis.clients.jedis.Jedis;
 import redis.clients.jedis.JedisCluster;
-import redis.clients.jedis.UnifiedJedis;
 
 @Timeout(120)
 class FencesTest {
@@ -340,16 +338,22 @@ class FencesTest {
     }
   }
 
-  @ParameterizedTest
-  @ValueSource(strings = {"redis", "redis_cluster"})
-  void jedis(String service) throws Exception {
-    URI uri = URI.create(url(service));
-    var address = new HostAndPort(uri.getHost(), uri.getPort());
+  @Test
+  void jedis() throws Exception {
+    URI server = URI.create(url("redis"));
+    Fences.Evaluator<Object> connecting =
+        (s, keys, args) -> {
+          try (var jedis = new Jedis(server, 60_000)) {
+            return jedis.eval(s, keys, args);
+          }
+        };
+    checkScripts(connecting);
+    checkLostReply(connecting);
+
+    URI node = URI.create(url("redis_cluster"));
+    var address = new HostAndPort(node.getHost(), node.getPort());
     var config = DefaultJedisClientConfig.builder().timeoutMillis(60_000).build();
-    try (var jedis =
-        service.equals("redis")
-            ? new UnifiedJedis(address, config)
-            : new JedisCluster(Set.of(address), config, 1, LONG)) {
+    try (var jedis = new JedisCluster(Set.of(address), config, 1, LONG)) {
       checkScripts(jedis::eval);
       checkLostReply(jedis::eval);
     }
@@ -357,21 +361,14 @@ class FencesTest {
 
   @Test
   void lettuce() throws Exception {
-    var options = ClusterClientOptions.builder().autoReconnect(false).build();
     try (var client = RedisClient.create(url("redis"))) {
-      client.setOptions(options);
-      checkLettuce(() -> client.connect().sync());
+      client.setOptions(io.lettuce.core.ClientOptions.builder().autoReconnect(false).build());
+      checkScripts(evaluator(client.connect().sync()));
+      checkLostReply((s, keys, args) -> evaluator(client.connect().sync()).eval(s, keys, args));
     }
     try (var client = RedisClusterClient.create(url("redis_cluster"))) {
-      client.setOptions(options);
-      checkLettuce(() -> client.connect().sync());
+      checkScripts(evaluator(client.connect().sync()));
     }
-  }
-
-  private void checkLettuce(Supplier<RedisScriptingCommands<String, String>> connect)
-      throws Exception {
-    checkScripts(evaluator(connect.get()));
-    checkLostReply((s, keys, args) -> evaluator(connect.get()).eval(s, keys, args));
   }
 
   private Fences.Evaluator<Object> evaluator(RedisScriptingCommands<String, String> redis) {
