@@ -21,6 +21,9 @@ server_pid() { redis-cli -p "$PAWL_TEST_REDIS_PORT" INFO server 2>/dev/null | se
 lease_is() { test "$(redis PTTL pawl:n)" "$@" || read -rt 0.1 <>never; }
 await_lease() { wait_until 60 lease_is "$@"; }
 
+# The signal is repeated, because a pause of all processes can end with a SIGCONT for this one too.
+stop_supervisor_until_lease() { kill -STOP "$supervisor" && lease_is "$@"; }
+
 # start ARGUMENT... runs pawl in the background as $pid, and waits for the file `up`.
 start() {
     "$PAWL" run "$@" 2>stderr 3>&- &
@@ -235,8 +238,7 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
     start -t 12s --grace 0 n sh -c 'echo $PPID >supervisor; touch up; until [ -e go ]; do sleep 0.1; done'
     read -r supervisor <supervisor
     wait_until 20 grep -q '^State:.S' "/proc/$supervisor/status" # its timer is armed
-    kill -STOP "$supervisor"
-    await_lease -lt 6000 # renewal was due at 8000
+    wait_until 60 stop_supervisor_until_lease -lt 6000 # renewal was due at 8000
     kill -CONT "$supervisor"
     await_lease -gt 8000
     touch go
@@ -249,8 +251,7 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
     start -t 18s --grace 0 n sh -c 'echo $PPID >supervisor; touch up; exec sleep 600'
     read -r supervisor <supervisor
     wait_until 20 grep -q '^State:.S' "/proc/$supervisor/status"
-    kill -STOP "$supervisor"
-    await_lease -lt 11000 # renewal was due at 12000
+    wait_until 60 stop_supervisor_until_lease -lt 11000 # renewal was due at 12000
     redis DEL pawl:n
     kill -CONT "$supervisor"
     exits_with 122
