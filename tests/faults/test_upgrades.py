@@ -553,6 +553,27 @@ def test_migration_that_has_not_committed_delays_no_lease(new, next_script, sett
 
 
 @on(PostgreSQL)
+def test_migration_that_checks_its_constraints_early_cannot_keep_the_tables_locked(
+    new, next_script
+):
+    db = new().install()
+    migration = db.connect()
+    migration(f"BEGIN; {next_script}; SET CONSTRAINTS ALL IMMEDIATE")
+    migration.send("SELECT pg_sleep(600)")
+    wait_until(lambda: not db("SELECT 1 FROM pg_locks WHERE mode = 'AccessExclusiveLock'"))
+    assert db.revision()[0][0] == revision_of("postgresql")
+
+
+@on(PostgreSQL)
+def test_upgrade_needs_neither_the_old_data_nor_its_role_at_the_commit(new):
+    db = new().load("0.5")
+    db("DELETE FROM pawl.meta")  # as after pg_dump --schema-only
+    for statement in "BEGIN", *pawl.install_sql("postgresql"), "SET LOCAL ROLE app", "COMMIT":
+        db(statement)
+    assert db.describe() == new().install().describe()
+
+
+@on(PostgreSQL)
 def test_installation_leaves_the_timeouts_of_a_migration_alone(new):
     db = new()
     timeouts = "SELECT name, setting FROM pg_settings WHERE name LIKE '%timeout'"

@@ -209,7 +209,7 @@ refuses() { # TEXT ARGUMENT...
     use_new_database restored_and_opened
     psql -qX -v ON_ERROR_STOP=1 "$owner" -f dump.sql
     sql "$owner" "GRANT USAGE ON SCHEMA pawl TO PUBLIC"
-    sql "$owner" "SELECT format('SELECT pawl.%I(%s)', proname,
+    sql "$owner" "SELECT format('%s pawl.%I(%s)', CASE prokind WHEN 'p' THEN 'CALL' ELSE 'SELECT' END, proname,
             (SELECT string_agg('NULL::' || t::regtype, ', ') FROM unnest(proargtypes) t))
         FROM pg_proc WHERE pronamespace = 'pawl'::regnamespace AND prosecdef
         AND prorettype <> 'trigger'::regtype AND proname NOT IN ('admit', 'check_at_commit', 'find_lease', 'has_fence', 'require_revision')" >calls

@@ -12,7 +12,7 @@ import pytest
 from harness.libpawl import Client, Unreachable
 from harness.proxy import Proxy
 from harness.servers import PgBouncer, PostgreSQL
-from harness.timing import stays, wait_until
+from harness.timing import TTL, stays, wait_until
 
 AWAITS_STANDBY = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
 TRY_LOCK = "BEGIN; SELECT pawl.try_lock('n')"
@@ -172,18 +172,39 @@ def test_each_change_waits_for_the_standby(setting):
 
 
 # Guarantees: pglease-2
-def test_cancelled_wait_for_the_standby_is_no_grant():
+@pytest.mark.parametrize("shared", [False, True])
+def test_cancelled_wait_for_the_standby_is_no_grant(shared):
     server = PostgreSQL(client_min_messages="error").init()
     client = Client(f"{PgBouncer(server).url}?lease=on")
     client.cycle()
     require_standby(server, "absent")
 
-    lock = client.start()
+    lock = client.start(shared=shared)
     wait_until(lambda: server(f"SELECT pg_cancel_backend(pid) FROM ({AWAITS_STANDBY}) waiting"))
     wait_until(lambda: server("SELECT count(*) FROM pawl.held_leases"))
     assert stays(lambda: not lock.held, 1)
     require_standby(server, "")
     lock.await_grant()
+
+
+# Guarantees: pglease-2 pglease-7
+def test_readers_wait_for_the_standby_without_locking_their_row():
+    server = PostgreSQL(synchronous_commit="off").init()
+    url = f"{PgBouncer(server).url}?lease=on"
+    renewing = Client(url, 2 * TTL).acquire(shared=True)
+    newcomer = Client(url)
+    newcomer.cycle("other")
+    require_standby(server, "absent")
+
+    joining = newcomer.start(shared=True)
+    both_have_written = "SELECT count(*) = 2 AND min(expires - since) > '19 s' FROM pawl.readers"
+    wait_until(lambda: server(both_have_written))
+    assert server("SELECT true FROM pawl.leases WHERE name = 'n' FOR UPDATE")
+    assert stays(lambda: not joining.held and renewing.remaining < 1.5 * TTL, 1)
+
+    require_standby(server, "")
+    joining.await_grant()
+    renewing.verify()
 
 
 # Guarantees: pglease-2

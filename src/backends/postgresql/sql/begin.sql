@@ -2,6 +2,7 @@
 -- It upgrades an older revision and keeps the data. It does not change a newer revision.
 -- Run it as the role that owns the schema, or is to own it. The owner can repeat it to repair the
 -- schema. For another role that may use fences, it does nothing if the schema is current.
+-- An upgrade can lock pawl's tables, so give it a migration of its own.
 --
 -- The script is a single statement, so nothing runs after a failed check, even in a client that
 -- continues after errors.
@@ -114,7 +115,7 @@ END IF;
 
 IF EXISTS (SELECT FROM pg_attribute
            WHERE attrelid = to_regclass('pawl.meta') AND attname = 'revision') THEN
-  installed_revision := coalesce((SELECT revision FROM pawl.meta), installed_revision);
+  installed_revision := coalesce((SELECT revision FROM pawl.meta), installed_revision, 2);
 ELSIF to_regclass('pawl.meta') IS NOT NULL THEN
   installed_revision := 1;
 END IF;

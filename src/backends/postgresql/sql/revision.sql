@@ -10,15 +10,20 @@ CREATE TABLE IF NOT EXISTS pawl.meta (
 -- tool can run other work for minutes before it commits. The tables are therefore altered by a
 -- deferred trigger, which the server runs as part of the commit. An error there rolls back the whole
 -- transaction.
-CREATE OR REPLACE FUNCTION pawl.alter_tables() RETURNS trigger LANGUAGE plpgsql
+CREATE OR REPLACE FUNCTION pawl.alter_tables() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER
 SET search_path = pg_catalog, pg_temp SET client_min_messages = warning
 SET lock_timeout = @INSTALL_LOCK_TIMEOUT@ AS $$
 BEGIN
+  PERFORM pawl.check_privileges();
   -- include attempt_begin.sql
   FOR step IN OLD.revision + 1..NEW.revision LOOP
     -- include steps.sql
   END LOOP;
   -- include attempt_end.sql
+
+  -- SET CONSTRAINTS runs the trigger before the commit. Slow work after that must fail.
+  PERFORM set_config(name, @UPGRADE_COMMIT_TIMEOUT@, true) FROM pg_settings
+    WHERE name IN ('idle_in_transaction_session_timeout', 'statement_timeout', 'transaction_timeout');
   RETURN NULL;
 END $$;
 
@@ -30,11 +35,12 @@ IF NOT EXISTS (SELECT FROM pg_trigger
 END IF;
 SET CONSTRAINTS pawl.alter_tables DEFERRED;
 
-INSERT INTO pawl.meta AS meta (revision, oldest_client)
-  VALUES (@POSTGRESQL_REVISION@, @POSTGRESQL_OLDEST_CLIENT@)
-  ON CONFLICT (one) DO UPDATE
-  SET revision = excluded.revision, oldest_client = excluded.oldest_client
-  WHERE meta.revision < excluded.revision;
+-- The row is also missing after a restore without data, and the trigger must then still run.
+INSERT INTO pawl.meta (revision, oldest_client)
+  VALUES (coalesce(installed_revision, @POSTGRESQL_REVISION@), @POSTGRESQL_OLDEST_CLIENT@)
+  ON CONFLICT DO NOTHING;
+UPDATE pawl.meta SET revision = @POSTGRESQL_REVISION@, oldest_client = @POSTGRESQL_OLDEST_CLIENT@
+  WHERE revision < @POSTGRESQL_REVISION@;
 
 -- Fails unless the schema serves a client of this revision. Clients call it when they connect, and
 -- with each seal and check. They recognize the errors by their start (pawl_fence_classify).
