@@ -143,7 +143,8 @@ def test_holder_and_new_commands_outlast_a_silent_first_name_server(service, bac
     proxy = Proxy(service)
     url = proxy.url.replace("127.0.0.1", "slow.test")
     script = "touch started; until [ -e finish ]; do sleep 0.1; done"
-    holder = background(PAWL, "run", "-u", url, "held", "sh", "-c", script, env=with_shim())
+    options = "-u", url, "--grace", "0"  # The grace period would leave no time for a stall.
+    holder = background(PAWL, "run", *options, "held", "sh", "-c", script, env=with_shim())
     wait_until((directory / "started").exists)
 
     (directory / "slow-dns").touch()
