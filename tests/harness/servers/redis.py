@@ -169,7 +169,6 @@ class Sentinel(Group):
     machine cannot. `primary` and `replica` keep their initial values.
     """
 
-    # After a stall of two seconds, a sentinel does nothing for 30 seconds.
     FAILOVER = 3 * PATIENCE
 
     def __init__(self, *options, count=2, down_after=600, configuration="", **settings):
@@ -186,6 +185,11 @@ class Sentinel(Group):
             for _ in range(count)
         ]
         self.nodes = [self.primary, self.replica, *self.sentinels]
+
+        # After a stall of two seconds, a sentinel would do nothing for 30 seconds.
+        for sentinel in self.sentinels:
+            with contextlib.suppress(redis.RedisError):  # Redis 6, or a sentinel with a password
+                sentinel("SENTINEL", "DEBUG", "tilt-trigger", 1000 * PATIENCE)
 
     @property
     def ports(self):
