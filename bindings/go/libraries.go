@@ -71,36 +71,8 @@ func Pgx[Tag any](handle PgxHandle[Tag]) DB {
 
 // GoRedis adapts a client of go-redis. Do not pass a pipeline, which has no reply yet, and whose
 // other commands would run despite a refusal.
-//
-// By default, go-redis repeats a command after a lost reply. A script would then run twice, or be
-// refused although it has run. So each call fails with [ErrInvalid] unless the client has the option
-// MaxRetries: -1, or in a cluster, MaxRedirects: -1.
 func GoRedis[Command GoRedisCommand](client GoRedisClient[Command]) Redis {
-	option := retryOption(client)
 	return func(ctx context.Context, script string, keys []string, args ...any) (any, error) {
-		if option != "" {
-			return nil, newError(ErrInvalid, "the Redis client repeats a command after a lost reply, so a "+
-				"script could run twice; pass a client with the option "+option+": -1")
-		}
 		return client.Eval(ctx, script, keys, args...).Result()
 	}
-}
-
-// retryOption returns the name of an option with which a client of go-redis retries, or "".
-func retryOption(client any) string {
-	method := reflect.ValueOf(client).MethodByName("Options")
-	if !method.IsValid() || method.Type().NumIn() != 0 || method.Type().NumOut() != 1 {
-		return ""
-	}
-
-	options := reflect.Indirect(method.Call(nil)[0])
-	if options.Kind() != reflect.Struct {
-		return ""
-	}
-	for _, name := range []string{"MaxRetries", "MaxRedirects"} {
-		if field := options.FieldByName(name); field.CanInt() && field.Int() > 0 {
-			return name
-		}
-	}
-	return ""
 }

@@ -418,15 +418,3 @@ func TestFenceOnRedis(t *testing.T) {
 	elsewhere := errorOf(withGoRedis(cluster)(foreignGrant("a", 1), "", []string{"b"}))
 	expect(t, elsewhere, pawl.ErrInvalid)
 }
-
-func TestARedisClientThatRetriesIsRefused(t *testing.T) {
-	for option, client := range map[string]redis.UniversalClient{
-		"MaxRetries: -1":   redis.NewClient(must(redis.ParseURL(serviceURL(t, "redis")))),
-		"MaxRedirects: -1": redis.NewClusterClient(must(redis.ParseClusterURL(serviceURL(t, "redis_cluster")))),
-	} {
-		defer client.Close()
-		store, grant := pawl.GoRedis(client), foreignGrant("retries", 1)
-		expectText(t, store.Seal(ctx, grant), pawl.ErrInvalid, option)
-		expectText(t, errorOf(store.Eval(ctx, grant, "return 1", nil)), pawl.ErrInvalid, option)
-	}
-}
