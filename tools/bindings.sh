@@ -9,7 +9,7 @@
 #   PAWL_TEST_MYSQL              mysql://USER:PASSWORD@HOST:PORT/DATABASE, an initialized MariaDB database
 #   PAWL_TEST_FULL               set by --full, which also tests the heavy frameworks
 #   PAWL_TEST_RUNTIME            bun, deno, or a version that is first in PATH; empty by default
-#                                For Python and Node, latest selects the newest database libraries.
+#                                latest selects the newest database libraries.
 #   PAWL_BIN, PAWL_WITH_SERVERS  the command, and tests/harness/with-servers
 #   PAWL_TIES                    bindings/common/ties
 #   PAWL_TEST_OUT                build-bindings/NAME, for build products and JUnit reports (*.xml)
