@@ -12,8 +12,8 @@ test_packages=("${server_packages[@]}" acl bats curl g++ iproute2 mandoc nutcrac
     python3-dev python3-etcd3gw python3-flask redis-tools)
 
 # ./check adds these to one of the lists above.
-lint_packages=(clang-format-19 python3-venv)
-slow_lint_packages=(clang-tidy-19 g++ lua-check shellcheck)
+lint_packages=(clang-format-19 g++ python3-venv)
+slow_lint_packages=(clang-tidy-19 lua-check shellcheck)
 slow_packages=(pgpool2)
 full_packages=(chromium clang cmake doxygen fish galera-4 maven musl-tools prometheus
     prometheus-node-exporter runsc spin xz-utils zsh)

@@ -60,6 +60,22 @@ needs_seccomp() { "$DENY_SYSCALL" close_range true || skip "needs seccomp filter
     run -125 as-user 4003 pawl hold -d n 3>&-
 }
 
+# Guarantees: run-30
+@test "a daemon hold ignores another user who reaches its socket" {
+    export TMPDIR=$PWD/tmp
+    handle=$(as-user 4003 pawl hold -d n 3>&-)
+    pids=("${handle%-*}")
+    install -d -o 4001 -m 700 tmp/pawl-hold-4001
+    ln "tmp/pawl-hold-4003/$handle.sock" tmp/pawl-hold-4001
+    chmod 777 "tmp/pawl-hold-4001/$handle.sock"
+    chown 0 home-4001
+
+    run -125 as-user 4001 pawl release "$handle"
+    assert_output_contains "Operation not permitted"
+    as-user 4003 pawl release "$handle"
+    pids=()
+}
+
 @test "the owner of a directory can still use it after root has" {
     install -d -o 4003 -m 755 data
     pawl run --seal data n true

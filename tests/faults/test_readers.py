@@ -365,3 +365,13 @@ def test_listing_shows_waiters_behind_the_readers(url, name):
 
     entries = [(entry.shared, entry.position) for entry in client.inspect(name)]
     assert entries == [(True, 0), (True, 0), (False, 1), (True, 2)]
+
+
+@on("file")
+def test_listing_keeps_a_reader_that_outlasts_many_others(url, name):
+    """A lock file has a ring of 256 records."""
+    lasting = Client(url).acquire(name, shared=True)
+    client = Client(url)
+    for _ in range(300):
+        client.cycle(name, shared=True)
+    assert [entry.token for entry in client.inspect(name)] == [lasting.token]

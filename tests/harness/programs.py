@@ -110,6 +110,8 @@ def _judge(node, text, status):
         pytest.fail(f"exit status {status}; failed: {', '.join(failures) or 'no case'}", False)
     if not plans or sum(int(count) for count, _ in plans) != len(cases):
         pytest.fail(f"{len(cases)} cases ran, which is not what the program planned", False)
+    if not cases and "CONTRACT_ONLY" in os.environ:
+        pytest.skip("does not apply: CONTRACT_ONLY selects no case of this program")
     if not any(outcome == "passed" for _, outcome, _ in cases):
         pytest.skip("; ".join({reason for *_, reason in cases or plans}))
 

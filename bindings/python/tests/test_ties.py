@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -110,3 +111,16 @@ def test_two_runs_of_one_program_cannot_both_seal_a_directory(ties, tmp_path):
     _, *urls = ties[0]
     outputs = [run_python(program, url=url, directory=str(tmp_path)) for url in urls]
     assert outputs == ["passed\n", "refused\n"]
+
+
+def test_reused_lock_context_refuses_a_tie_after_a_failover(ties, tmp_path):
+    """Each block is another acquisition, although the blocks share their options."""
+    _, first, second = ties[0]
+    with pawl.Client(first, ttl=3600) as locks:
+        context = locks.lock("a", seal=tmp_path)
+        with context:
+            pass
+        shutil.rmtree(first.removeprefix("file:"))
+        os.rename(second.removeprefix("file:"), first.removeprefix("file:"))
+        with pytest.raises(pawl.StaleToken), context:
+            pass
