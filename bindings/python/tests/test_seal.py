@@ -146,10 +146,12 @@ def test_a_seal_that_returns_a_refusal_does_not_pass(locks, result, name):
         assert finish(locks.inspect(name)) == []
 
 
-def test_an_object_with_every_attribute_is_not_a_store(locks, name):
-    class Database:  # like PyMongo's
+def test_a_database_of_pymongo_is_not_a_store(locks, name):
+    class Database:
+        __module__, __call__ = "pymongo.synchronous.database", never
+
         def __getattr__(self, name):
-            return never
+            return self
 
     with pytest.raises(TypeError, match="MongoDB, pass an object with a method seal"):
         hold(locks, "block", name, never, seal=Database())

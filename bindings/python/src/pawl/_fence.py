@@ -163,8 +163,7 @@ def fenced_eval(
     In a cluster, the keys must be in the hash slot of the lock's name. For example, the lock
     "order:{7}" can fence "items:{7}", and the lock "orders" can fence "{orders}:count".
 
-    The script is sent once, even if the client has retries. After a connection error, it may have
-    run.
+    A client with retries can run the script twice after a lost reply.
 
     Args:
         redis: A `Redis` or `RedisCluster` of redis-py, or an `Adapter`.

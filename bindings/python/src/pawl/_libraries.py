@@ -40,10 +40,9 @@ class Adapter(NamedTuple):
     Attributes:
         dialect: "postgresql", "mysql", "mariadb", "sqlite" or "redis".
         run: Runs one SQL statement, which has no placeholders, and raises if it fails. For Redis,
-            it receives the arguments of EVAL and returns the reply, and must not retry. For the
-            functions that end in `_async`, it returns an awaitable. Its result must be None, a
-            cursor or plain data. Any other object may be a query that has not run, and raises
-            TypeError.
+            it receives the arguments of EVAL and returns the reply. For the functions that end in
+            `_async`, it returns an awaitable. Its result must be None, a cursor or plain data.
+            Any other object may be a query that has not run, and raises TypeError.
         commit: Called at the end of `install` and of a seal, and awaited like `run`. Without it,
             a seal needs autocommit mode.
     """
@@ -146,8 +145,7 @@ def connect(db: Any) -> "Link":
         (_Connection, "mysql", _MYSQL_CONNECTOR),
         (_MySQLdb, "mysql", _PYMYSQL, _MYSQLCLIENT),
         (_SQLite, "sqlite", "sqlite3.Connection"),
-        (_Redis, "redis", "redis.Redis"),
-        (_RedisCluster, "redis", "redis.RedisCluster"),
+        (_Redis, "redis", "redis.Redis", "redis.RedisCluster"),
     ):
         if is_instance(db, *classes):
             return link(db, dialect)
@@ -164,8 +162,7 @@ def connect_async(db: Any) -> "Link":
         (_AsyncPsycopgPool, "postgresql", "psycopg_pool.AsyncConnectionPool"),
         (_Asyncpg, "postgresql", "asyncpg.Connection"),
         (Link, "postgresql", "asyncpg.Pool"),
-        (_AsyncRedis, "redis", "redis.asyncio.Redis"),
-        (_AsyncRedisCluster, "redis", "redis.asyncio.RedisCluster"),
+        (_Redis, "redis", "redis.asyncio.Redis", "redis.asyncio.RedisCluster"),
     ):
         if is_instance(db, *classes):
             return link(db, dialect, is_async=True)
@@ -251,12 +248,6 @@ class _Adapter(Link):
 
 
 class _Redis(Link):
-    """Sends each script once.
-
-    By default, redis-py repeats a command after a lost reply. The script would then run twice, or
-    be refused although it has run.
-    """
-
     def __init__(self, db: Any, dialect: str, is_async: bool = False) -> None:
         if hasattr(db, "execute"):  # a pipeline is a subclass of its client
             raise TypeError(
@@ -265,39 +256,7 @@ class _Redis(Link):
         super().__init__(db, dialect, is_async)
 
     def run(self, *arguments: Any) -> Any:
-        with self.db.client() as client, _without_retries(client.connection, "redis.retry"):
-            return client.eval(*arguments)
-
-
-class _AsyncRedis(_Redis):
-    async def run(self, *arguments: Any) -> Any:
-        async with self.db.client() as client:
-            with _without_retries(client.connection, "redis.asyncio.retry"):
-                return await client.eval(*arguments)
-
-
-@contextmanager
-def _without_retries(connection: Any, module: str) -> Iterator[None]:
-    retry = connection.retry
-    connection.retry = sys.modules[module].Retry(sys.modules["redis.backoff"].NoBackoff(), 0)
-    try:
-        yield
-    finally:
-        connection.retry = retry
-
-
-class _RedisCluster(_Redis):
-    def run(self, *arguments: Any) -> Any:
-        # A command for a given node is not repeated, but still follows a redirection.
-        _script, _count, key, *_ = arguments
-        node = self.db.get_node_from_key(key)
-        return self.db.execute_command("EVAL", *arguments, target_nodes=node)
-
-
-class _AsyncRedisCluster(_RedisCluster):
-    async def run(self, *arguments: Any) -> Any:
-        await self.db.initialize()
-        return await super().run(*arguments)
+        return self.db.eval(*arguments)
 
 
 # Drivers

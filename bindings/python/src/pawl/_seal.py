@@ -109,10 +109,9 @@ class Seals:
 
 
 def _is_own(store: Any) -> bool:
-    """Ignore `__getattr__`, with which PyMongo turns any name into a collection."""
-    owners = store, store.__class__  # a proxy reports the class of its target
-    is_defined = any(inspect.getattr_static(owner, "seal", None) for owner in owners)
-    return is_defined and callable(store.seal)
+    """PyMongo and Motor turn any attribute into a collection, which is callable."""
+    seal = getattr(store, "seal", None)
+    return callable(seal) and not type(seal).__module__.startswith(("pymongo.", "motor."))
 
 
 def _check_own_result(result: object) -> None:
