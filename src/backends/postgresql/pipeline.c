@@ -126,6 +126,7 @@ void pg_pipeline_submit(struct backend_conn *conn, struct pg_query *query) {
     struct pg_pipeline *pipeline = &conn->pipeline;
     PQclear(query->result);
     query->result = NULL;
+    query->has_committed = false;
 
     struct pg_query_list *list = issues_token(query) ? &pipeline->unsent_tokens : &pipeline->unsent;
     list_append(&list->queries, query, link);
@@ -308,6 +309,8 @@ static void store_result(struct backend_conn *conn, struct pg_query *query, PGre
         pg_error_check_session(result, conn->node, &conn->failure);
     }
 
+    if (query && query->sql && strcmp(PQcmdStatus(result), "COMMIT") == 0)
+        query->has_committed = true;
     if (!query || !supersedes(result, query)) {
         PQclear(result);
     } else {

@@ -48,9 +48,10 @@ struct pg_query {
     pg_reply_fn *on_reply; /* may be NULL, and may submit or free the query */
 
     /* The reply. */
-    PGresult *result; /* the first error, or else the last rows; the submitter clears it */
-    bool rolled_back; /* the batch did not commit */
-    bool interrupted; /* a cancellation caused that */
+    PGresult *result;   /* the first error, or else the last rows; the submitter clears it */
+    bool rolled_back;   /* the batch did not commit */
+    bool interrupted;   /* a cancellation caused that */
+    bool has_committed; /* a script has run COMMIT, so a later error has not undone all of it */
 
     /* Private to pipeline.c. */
     LIST_LINK(pg_query) link;

@@ -9,7 +9,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from harness.libpawl import Client, Unreachable
+from harness.libpawl import Busy, Client, Error, Unreachable
 from harness.proxy import Proxy
 from harness.servers import PgBouncer, PostgreSQL
 from harness.timing import TTL, stays, wait_until
@@ -205,6 +205,21 @@ def test_readers_wait_for_the_standby_without_locking_their_row():
     require_standby(server, "")
     joining.await_grant()
     renewing.verify()
+
+
+@pytest.mark.parametrize("condition", ["insufficient_privilege", "lock_not_available"])
+def test_reader_that_cannot_wait_for_the_disk_leaves_no_lease(db, condition):
+    client = Client(f"{db.url}?lease=on")
+    client.cycle()
+    db(
+        "CREATE OR REPLACE PROCEDURE pawl.flush_leases() LANGUAGE plpgsql "
+        f"AS 'BEGIN RAISE {condition}; END'"
+    )
+
+    with pytest.raises(Error) as failure:
+        client.acquire(wait=0, shared=True)
+    assert not isinstance(failure.value, Busy)
+    client.cycle()
 
 
 # Guarantees: pglease-2
