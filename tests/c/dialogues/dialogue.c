@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <string.h>
 #include <time.h>
+#include <unistd.h>
 
 #define LOCKS_MAX 100
 #define SCAN_SLOTS 3
@@ -46,6 +47,7 @@ static struct lease_keys *listed_keys;
 
 static char *input; /* the rest of the current dialogue */
 static FILE *output;
+static char *output_text;
 static int64_t now_ns, reported_ns;
 static int allocations_until_failure;
 
@@ -347,6 +349,17 @@ static struct submission *new_submission(const char *operation, const char *subj
     return submission;
 }
 
+/* A backend that keeps state in its grants would crash without it. */
+static void require_grant(const char *operation, const struct lock *lock) {
+    if (!ops->lock->free_grant || lock->grant.priv || lock->grant.token) return;
+
+    fflush(output);
+    fprintf(stderr,
+            "%s\ncannot %s %s, because no acquire has granted it; correct the replies above\n",
+            output_text, operation, lock->label);
+    _exit(1);
+}
+
 static void submit_renewal(struct lock *const chosen[], int n, const char *options) {
     char names[LINE_SIZE] = "";
     for (int i = 0; i < n; i++)
@@ -379,8 +392,10 @@ static void submit_for_connection(const char *operation, const char *options) {
 }
 
 static void forget_grant(struct lock *lock) {
-    if (lock->grant.priv) ops->lock->free_grant(&lock->grant, false);
-    lock->grant.priv = NULL;
+    if (!lock->grant.priv) return;
+
+    ops->lock->free_grant(&lock->grant, false);
+    lock->grant = (struct lock_grant){.request = &lock->request};
 }
 
 static void submit_for_lock(const char *operation, struct lock *lock, const char *options) {
@@ -462,8 +477,11 @@ static void run_operation(const char *operation, char *arguments) {
         }
     }
 
-    for (int i = 0; i < n; i++)
+    for (int i = 0; i < n; i++) {
         configure_lock(chosen[i], arguments);
+        if (is_one_of(operation, " renew verify release watch "))
+            require_grant(operation, chosen[i]);
+    }
 
     if (is_word(operation, "renew"))
         submit_renewal(chosen, n, arguments);
@@ -555,9 +573,9 @@ static void close_client(void) {
 
 /* Returns the dialogue with the actual output. The caller frees it. */
 static char *play(const char *dialogue) {
-    char *text, *copy = input = strdup(dialogue);
+    char *copy = input = strdup(dialogue);
     size_t size;
-    output = open_memstream(&text, &size);
+    output = open_memstream(&output_text, &size);
     now_ns = START_NS;
     n_locks = n_submitted = n_pending = 0;
     listed_keys = NULL;
@@ -572,8 +590,8 @@ static char *play(const char *dialogue) {
 
     fclose(output);
     free(copy);
-    text[size - 1] = 0;
-    return text;
+    output_text[size - 1] = 0;
+    return output_text;
 }
 
 /* Returns the results of a dialogue without their numbers, messages and holders, or "" if it has

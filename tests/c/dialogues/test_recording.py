@@ -29,6 +29,18 @@ def recording(file):
     return file.read_text()
 
 
+@pytest.mark.parametrize("operation", ["renew", "verify", "release", "watch"])
+def test_use_of_a_lock_after_a_failed_acquire_is_reported(file, operation):
+    inputs = f"# A title\n> acquire a\n> ABC -NOPERM denied\n> {operation} a\n"
+    file.write_text(inputs)
+    program = PROGRAM.with_name("dialogues-redlock")
+    refusal = subprocess.run([program, file, "--record"], capture_output=True, text=True)
+    assert refusal.returncode == 1
+    assert "A title" in refusal.stderr and "= acquire a: failed" in refusal.stderr
+    assert f"cannot {operation} a, because no acquire has granted it" in refusal.stderr
+    assert file.read_text() == inputs
+
+
 @pytest.mark.parametrize(
     "old, new",
     [("A: verify", "A: check"), ("rejected", "rejected, held by pid=2")],
