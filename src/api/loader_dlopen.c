@@ -10,14 +10,21 @@
 
 #define MODULE_PATH_SIZE (PATH_MAX + 64)
 
+static char directory[PATH_MAX]; /* of libpawl.so, or empty if it is unknown */
+
+/* The library may have been loaded by a relative path. After a chdir, that path could lead to the
+ * modules of another user, so it is resolved at once. */
+__attribute__((constructor)) static void find_directory(void) {
+    char library_path[PATH_MAX];
+    Dl_info info;
+    if (dladdr(directory, &info) && info.dli_fname && realpath(info.dli_fname, library_path))
+        snprintf(directory, sizeof directory, "%s", dirname(library_path));
+}
+
 /* Finds a module relative to libpawl.so. Installed modules are in the subdirectory pawl/. */
 static bool module_path(const char *name, char *ret, size_t size) {
-    static const char anchor; /* any address inside this library */
-    Dl_info info;
-    char library_path[PATH_MAX];
-    if (!dladdr(&anchor, &info) || !info.dli_fname || !realpath(info.dli_fname, library_path))
-        return false;
-    const char *directory = dirname(library_path);
+    if (!*directory) return false;
+
     snprintf(ret, size, "%s/pawl/pawl-%s.so", directory, name);
     if (access(ret, F_OK) == 0) return true;
 

@@ -101,8 +101,8 @@ int fs_default_lock_directory(char ret[PATH_MAX], pawl_error *error) {
                            "cannot look up user %u",
                            (unsigned)user);
 
-    /* A setuid program must not trust the environment of its caller. */
-    const char *home = user == getuid() ? getenv("HOME") : NULL;
+    /* A setuid or setgid program must not trust the environment of its caller. */
+    const char *home = user == getuid() && getgid() == getegid() ? getenv("HOME") : NULL;
     if (found) home = found->pw_dir;
     if (!home || *home != '/')
         return error_set(error, PAWL_EDENIED, NULL,
