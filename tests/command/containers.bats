@@ -72,6 +72,14 @@ needs_seccomp() { "$DENY_SYSCALL" close_range true || skip "needs seccomp filter
 
     run -125 as-user 4001 pawl release "$handle"
     assert_output_contains "Operation not permitted"
+
+    # The command has refused the hold. The hold must also refuse a client that does not check.
+    run -0 as-user 4001 /usr/bin/python3 -ISc 'import contextlib, socket, sys
+peer = socket.socket(socket.AF_UNIX)
+peer.connect(sys.argv[1])
+with contextlib.suppress(ConnectionError):
+    peer.sendall(b"release\n")
+    assert not peer.recv(1)' "tmp/pawl-hold-4001/$handle.sock"
     as-user 4003 pawl release "$handle"
     pids=()
 }

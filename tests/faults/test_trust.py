@@ -6,25 +6,30 @@ import ctypes
 import os
 import shutil
 import socket
+import sys
 import threading
+from pathlib import Path
 
 import pytest
 from harness.command import doctor_problems, pawl
 from harness.impostors import (
     LOGIN,
     PASSWORD,
+    HTTPRedirector,
     Impostor,
+    RedisRedirector,
     check_trust,
     create_files,
     impostor_for,
 )
-from harness.libpawl import Client, Error
-from harness.process import Child, defer, reserve_port, run, scope, temporary_directory
+from harness.libpawl import Client, Error, Unsupported
+from harness.process import BUILD, Child, defer, reserve_port, run, scope, temporary_directory
 from harness.timing import wait_until
 from harness.servers import Redis, Sentinel
 from harness.servers.redis import start_sentinel
 
-CLONE_NEWNET = 0x40000000
+CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
+NOBODY = 65534
 REMOTE = "192.0.2.1"
 
 
@@ -68,11 +73,20 @@ VERIFYING = {
     "mysql": f"mysql://{LOGIN}/app?ssl-ca=private.crt",
     "etcd": f"etcds://{LOGIN}?cacert=private.crt",
 }
+OWN_TLS = {
+    "redis": f"rediss://{LOGIN}",
+    "etcd": f"etcds://{LOGIN}",
+    "kubernetes": f"kubernetes://:{PASSWORD}@localhost:PORT/default",
+}
 same_files = pytest.mark.xdist_group("impostors")
 
 
+def url_of(impostor, url):
+    return url.replace("PORT", str(impostor.ports[0]))
+
+
 def client_of(impostor, url):
-    return Client(url.replace("PORT", str(impostor.ports[0])))
+    return Client(url_of(impostor, url))
 
 
 # Guarantees: all-33
@@ -90,20 +104,225 @@ def test_used_client_trusts_no_other_host_at_the_same_address(backend, files):
             assert not any(hears(impostor, client) for _ in range(2)), host
 
 
-@same_files
-@pytest.mark.backends("postgresql", "mysql")
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
-def test_caller_of_a_set_user_id_program_does_not_choose_the_authority(backend, files, monkeypatch):
-    def connect(real_user):
-        os.setreuid(real_user, 0)
-        with pytest.raises(Error):
-            client_of(impostor, f"{backend}://{LOGIN}/app?ssl=true").acquire(wait=0)
+PERMISSIVE_OPENSSL = """
+openssl_conf = init
+[init]
+ssl_conf = ssl
+[ssl]
+system_default = defaults
+[defaults]
+MinProtocol = TLSv1
+CipherString = DEFAULT@SECLEVEL=0
+"""
 
-    monkeypatch.setenv("SSL_CERT_FILE", "private.crt")
+
+# Guarantees: all-34
+@same_files
+@pytest.mark.backends(*VERIFYING)
+def test_url_trusts_no_old_tls_even_if_openssl_allows_it(backend, files, monkeypatch):
+    Path("openssl.cnf").write_text(PERMISSIVE_OPENSSL)
+    monkeypatch.setenv("OPENSSL_CONF", "openssl.cnf")
     impostor = impostor_for(backend, "genuine")
-    for real_user in 0, 65534:
-        assert Child(connect, real_user).succeeds()
-        assert bool(impostor.take_heard()) == (real_user == 0)
+    url = url_of(impostor, VERIFYING[backend])
+    pawl("who", "-u", url, "job", status=None)
+    assert impostor.take_heard()
+
+    impostor.use_old_tls()
+    error = pawl("who", "-u", url, "job", status=None)
+    assert not impostor.take_heard()
+    assert "protocol" in error
+
+
+# Guarantees: all-35
+@same_files
+@pytest.mark.backends("etcd", "kubernetes")
+def test_http_redirect_is_not_followed(backend, files):
+    """The target has a valid certificate, so only the refusal to follow protects the password."""
+    server, target = HTTPRedirector("genuine"), Impostor("genuine")
+    server.location = f"https://localhost:{target.ports[0]}/"
+    for server.status in 301, 302, 303, 307, 308:
+        client = client_of(server, OWN_TLS[backend] + "?cacert=private.crt")
+        for _ in range(2):
+            with pytest.raises(Error, match=f"HTTP (status )?{server.status}"):
+                client.acquire(wait=0)
+        client.close()
+    assert not target.was_contacted
+
+
+# --- Privileged programs, whose environment belongs to their caller ---
+
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+each_kind_of_id = pytest.mark.parametrize("set_ids", [os.setreuid, os.setregid])
+
+# Each variable makes an ordinary program trust this host.
+AUTHORITIES = {
+    "SSL_CERT_FILE": ("private.crt", "genuine"),
+    "SSL_CERT_DIR": ("authorities", "public-genuine"),
+    "HOME": ("home", "genuine"),
+}
+
+
+def impostor_trusted_through(variable, backend, monkeypatch):
+    value, host = AUTHORITIES[variable]
+    for name in "SSL_CERT_FILE", "SSL_CERT_DIR":
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv(variable, value)
+    return impostor_for(backend, host)
+
+
+@same_files
+@needs_root
+@each_kind_of_id
+@pytest.mark.parametrize(
+    "backend, variable",
+    [
+        ("postgresql", "SSL_CERT_FILE"),
+        ("postgresql", "HOME"),
+        ("mysql", "SSL_CERT_FILE"),
+        ("mysql", "SSL_CERT_DIR"),
+    ],
+)
+def test_caller_of_a_privileged_program_does_not_choose_the_authority(
+    backend, variable, set_ids, files, monkeypatch
+):
+    def connect(real_id):
+        client = client_of(impostor, f"{backend}://{LOGIN}/app?ssl=true")
+        set_ids(real_id, 0)  # only now, because that user may be unable to find the module
+        with pytest.raises(Error):
+            client.acquire(wait=0)
+
+    impostor = impostor_trusted_through(variable, backend, monkeypatch)
+    for real_id in 0, NOBODY:
+        assert Child(connect, real_id).succeeds()
+        assert bool(impostor.take_heard()) == (real_id == 0)
+
+
+# Takes libpawl, a URL and a directory to enter. Prints the error code of an attempt to connect.
+CONNECT = """
+import ctypes, os, sys
+library, client = ctypes.CDLL(sys.argv[1]), ctypes.c_void_p()
+os.chdir(sys.argv[3])
+code = library.pawl_open(sys.argv[2].encode(), None, ctypes.byref(client), None)
+print(code or library.pawl_connect(client, ctypes.c_int64(0), None))
+"""
+
+
+def connect_in_new_program(library, url, directory=".", prefix=()):
+    if "libasan" in run("ldd", BUILD / "src/libpawl.so"):
+        pytest.skip("this program cannot load a library with a sanitizer")
+    return int(run(*prefix, sys.executable, "-ISc", CONNECT, library, url, directory))
+
+
+@same_files
+@needs_root
+@pytest.mark.backends("redis")
+@pytest.mark.parametrize("variable", ["SSL_CERT_FILE", "SSL_CERT_DIR"])
+def test_caller_of_a_privileged_program_does_not_choose_the_authority_of_openssl(
+    backend, variable, files, monkeypatch
+):
+    """OpenSSL reads these variables itself. It notices only privileges that an exec has found."""
+    impostor = impostor_trusted_through(variable, backend, monkeypatch)
+    url = url_of(impostor, OWN_TLS[backend])
+    for real_id in 0, NOBODY:
+        prefix = "setpriv", f"--rgid={real_id}", "--keep-groups"
+        assert connect_in_new_program(BUILD / "src/libpawl.so", url, prefix=prefix)
+        assert bool(impostor.take_heard()) == (real_id == 0)
+
+
+@same_files
+@needs_root
+@each_kind_of_id
+@pytest.mark.backends("kubernetes")
+def test_caller_of_a_privileged_program_does_not_choose_the_cluster(backend, set_ids, files):
+    def in_pod():
+        """The network namespace keeps the lookup of the default name on this machine."""
+        assert ctypes.CDLL(None).unshare(CLONE_NEWNS | CLONE_NEWNET) == 0
+        run("ip", "link", "set", "lo", "up")
+        run("mount", "-n", "--make-rprivate", "/")
+        run("mount", "-n", "-t", "tmpfs", "tmpfs", "/var/run")
+        os.umask(0o022)
+        account = Path("/var/run/secrets/kubernetes.io/serviceaccount")
+        account.mkdir(parents=True)
+        (account / "namespace").write_text("default")
+        (account / "token").write_text(PASSWORD)
+        (account / "ca.crt").write_text(Path("private.crt").read_text())
+
+        with scope():
+            impostor = Impostor("genuine")
+            os.environ["KUBERNETES_SERVICE_HOST"] = "localhost"
+            os.environ["KUBERNETES_SERVICE_PORT"] = str(impostor.ports[0])
+            assert hears(impostor, Client("kubernetes:"))
+
+            set_ids(0, NOBODY)
+            with pytest.raises(Error, match="kubernetes.default.svc"):
+                Client("kubernetes:").acquire(wait=0)
+
+    if run("unshare", "-mn", "true", check=False):
+        pytest.skip("needs root and network namespaces")
+    assert Child(in_pod).succeeds()
+
+
+@needs_root
+@each_kind_of_id
+def test_caller_of_a_privileged_program_does_not_choose_the_lock_directory(set_ids, directory):
+    user = 4003  # Only a user without a passwd entry gets the directory from HOME.
+
+    def acquire(real_id):
+        os.environ["HOME"] = str(directory)
+        os.setregid(real_id if set_ids is os.setregid else user, user)
+        os.setreuid(real_id if set_ids is os.setreuid else user, user)
+        with contextlib.suppress(Error):
+            Client("file:").cycle()
+
+    os.chown(directory, user, user)
+    if run("setpriv", f"--reuid={user}", "ls", "-d", directory, check=False) != f"{directory}\n":
+        pytest.skip("other users cannot reach the temporary directory")
+    for real_id in NOBODY, user:
+        assert Child(acquire, real_id).succeeds()
+        assert (directory / ".local").exists() == (real_id == user)
+
+
+# --- Code and settings that another user could plant ---
+
+
+def test_modules_come_only_from_the_directory_of_the_library(monkeypatch):
+    def install(source, *directories):
+        for directory in directories:
+            os.makedirs(directory, exist_ok=True)
+            shutil.copy(BUILD / "src" / source, directory)
+
+    def loads_module(library):
+        code = connect_in_new_program(library, "redis+unix:///nonexistent", "planted")
+        return code != Unsupported.code
+
+    module = "backends/redis/pawl-redis.so"
+    install("libpawl.so", "lib", "planted/lib")
+    install(module, ".", "pawl", "planted", "planted/pawl", "planted/lib/pawl")
+    os.symlink("../lib/libpawl.so", "planted/link.so")
+    monkeypatch.setenv("LD_LIBRARY_PATH", os.path.abspath("planted"))
+
+    paths = [
+        os.path.abspath("lib/libpawl.so"),
+        os.path.abspath("planted/link.so"),
+        "lib/libpawl.so",
+    ]
+    assert not list(filter(loads_module, paths))
+    install(module, "lib/pawl")
+    assert all(map(loads_module, paths))
+
+
+@same_files
+@pytest.mark.backends("mysql")
+def test_mysql_trusts_no_option_file(backend, files, directory, monkeypatch):
+    for name in "my.cnf", ".my.cnf":
+        Path(name).write_text("[client]\nuser=planted\ninit-command=DO 'planted'\n")
+    for name in "HOME", "MYSQL_HOME", "MARIADB_HOME":
+        monkeypatch.setenv(name, str(directory))
+
+    impostor = impostor_for(backend, "no-tls")
+    impostor.plugin = None
+    heard = hears(impostor, client_of(impostor, f"mysql://{LOGIN}/app"))
+    assert b"SELECT" in heard and b"planted" not in heard
 
 
 # Guarantees: mysql-31
@@ -174,6 +393,21 @@ def test_address_from_a_server_is_verified_too(backend, files, directory, start)
         impostor = Impostor(host)
         query = f"cacert=private.crt&map=127.0.0.1:{named}>localhost:{impostor.ports[0]}"
         assert bool(hears(impostor, Client(url + query))) == (host == "genuine"), host
+
+
+# Guarantees: redis-30
+@same_files
+@pytest.mark.backends("redis")
+@pytest.mark.parametrize("code", ["MOVED", "ASK"])
+def test_target_of_a_redirection_is_verified_too(backend, files, code):
+    for host in "genuine", "wrong-name", "self-signed", "no-tls":
+        node, target = RedisRedirector("genuine"), Impostor(host)
+        node.redirection = f"{code} 0 localhost:{target.ports[0]}"
+        client = client_of(node, VERIFYING[backend])
+        client.start()
+        wait_until(lambda: target.heard if host == "genuine" else target.was_contacted)
+        client.close()
+        assert (PASSWORD.encode() in target.take_heard()) == (host == "genuine"), host
 
 
 # Guarantees: redis-30

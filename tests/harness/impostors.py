@@ -10,6 +10,7 @@ import ssl
 import struct
 import threading
 import time
+import warnings
 from pathlib import Path
 
 from .command import make_certificate
@@ -227,6 +228,7 @@ class Impostor:
 
     def __init__(self, host):
         self.heard = b""
+        self.was_contacted = False
         self._serving = []  # a lock for each port
         self.pose_as(host)
         self.ports = [self._listen() for _ in range(3)]
@@ -239,6 +241,13 @@ class Impostor:
             context.load_cert_chain(f"{host}.crt", f"{host}.key")
             context.set_alpn_protocols(["h2", "postgresql"])
         self._context = context
+
+    def use_old_tls(self):
+        """Offer nothing above TLS 1.1."""
+        self._context.set_ciphers("DEFAULT@SECLEVEL=0")
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+            self._context.minimum_version = ssl.TLSVersion.TLSv1
+            self._context.maximum_version = ssl.TLSVersion.TLSv1_1
 
     def take_heard(self):
         """Return and forget `heard`, once the connections of a client that has failed are over."""
@@ -265,6 +274,7 @@ class Impostor:
                     connection.settimeout(PATIENCE)
                     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                     with serving:
+                        self.was_contacted = True
                         self._serve(connection)
 
     def _secure(self, connection):
@@ -334,6 +344,58 @@ class MySQLImpostor(Impostor):
             number, answer = packet()
             self.heard += answer
             send(number + 1, b"\xff\x15\x04#28000Access denied")
+
+
+class HTTPRedirector(Impostor):
+    """Answers each request of HTTP/2 with `status` and `location`."""
+
+    status, location = 307, ""
+
+    def _serve(self, connection):
+        HEADERS, SETTINGS, END_STREAM_AND_HEADERS = 1, 4, 5
+
+        def send(kind, flags, stream, body=b""):
+            connection.sendall(struct.pack(">IBI", len(body) << 8 | kind, flags, stream) + body)
+
+        def header(name, value):  # a literal of HPACK
+            return bytes([0, len(name), *name.encode(), len(value), *value.encode()])
+
+        with self._secure(connection) as connection:
+            receive(connection, 24)  # the preface
+            send(SETTINGS, 0, 0)
+            while True:
+                start, flags, stream = struct.unpack(">IBI", receive(connection, 9))
+                receive(connection, start >> 8)
+                if start & 0xFF == SETTINGS and not flags:
+                    send(SETTINGS, 1, 0)  # the acknowledgement
+                if start & 0xFF == HEADERS:
+                    reply = header(":status", str(self.status)) + header("location", self.location)
+                    send(HEADERS, END_STREAM_AND_HEADERS, stream, reply)
+
+
+class RedisRedirector(Impostor):
+    """A node of a cluster that claims all slots, but answers each script with `redirection`."""
+
+    redirection = ""
+
+    def _serve(self, connection):
+        def bulk(text):
+            return f"${len(text)}\r\n{text}"
+
+        info = bulk("redis_version:7.0.0\r\nredis_mode:cluster\r\nrole:master\r\n")
+        node = f"*2\r\n{bulk('localhost')}\r\n:{self.ports[0]}"
+        replies = {
+            b"AUTH": "+OK",
+            b"INFO": info,
+            b"CLUSTER": f"*1\r\n*3\r\n:0\r\n:16383\r\n{node}",
+            b"EVAL": f"-{self.redirection}",
+            b"EVALSHA": f"-{self.redirection}",
+        }
+        with self._secure(connection) as connection, connection.makefile("rb") as stream:
+            while count := stream.readline():
+                words = [stream.read(int(stream.readline()[1:]) + 2) for _ in range(int(count[1:]))]
+                reply = replies.get(words[0].strip(), "-ERR unknown command")
+                connection.sendall(f"{reply}\r\n".encode())
 
 
 def impostor_for(backend, host):
