@@ -1,4 +1,5 @@
 #include "cli/common/jsonl.h"
+#include "base/text.h"
 #include "base/utf8.h"
 #include "cli/common/format.h"
 #include <inttypes.h>
@@ -7,40 +8,32 @@
 
 enum { REPLACEMENT_CHARACTER = 0xFFFD };
 
-static bool replace_invalid(FILE *out, uint32_t code) {
+static bool replace_invalid(struct text *out, uint32_t code) {
     if (code != UTF8_INVALID) return false;
 
-    fputs("\uFFFD", out);
+    text_add(out, "\uFFFD");
     return true;
 }
 
 /* jansson does not escape DEL, C1 controls or bidirectional controls. In compact JSON they can
  * occur only inside strings, so it is safe to escape them after encoding. */
-static bool escape_unprintable(FILE *out, uint32_t code) {
+static bool escape_unprintable(struct text *out, uint32_t code) {
     if (utf8_is_printable(code) && code != REPLACEMENT_CHARACTER) return false;
 
-    fprintf(out, "\\u%04" PRIx32, code);
+    text_printf(out, "\\u%04" PRIx32, code);
     return true;
 }
 
 /* Returns a copy of `text`. `substitute` returns true if it wrote a replacement for a character. */
-static char *filter_text(const char *text, bool (*substitute)(FILE *out, uint32_t code)) {
-    char *copy = NULL;
-    size_t length;
-    FILE *out = open_memstream(&copy, &length);
-    if (!out) return NULL;
-
+static char *filter_text(const char *text, bool (*substitute)(struct text *out, uint32_t code)) {
+    struct text out = {0};
     while (*text) {
         uint32_t code;
         size_t n = utf8_next(text, &code);
-        if (!substitute(out, code)) fwrite(text, 1, n, out);
+        if (!substitute(&out, code)) text_add_bytes(&out, text, n);
         text += n;
     }
-
-    bool complete = !ferror(out);
-    if (fclose(out) == 0 && complete) return copy;
-    free(copy);
-    return NULL;
+    return text_finish(&out);
 }
 
 json_t *jsonl_string(const char *text) {

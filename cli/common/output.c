@@ -44,14 +44,28 @@ int exit_code(int pawl_code) {
     }
 }
 
-void print_escaped(FILE *file, const char *text) {
+void add_escaped(struct text *out, const char *text) {
     while (*text) {
         uint32_t code;
         size_t n = utf8_next(text, &code);
         for (size_t i = 0; i < n; i++)
-            fprintf(file, utf8_is_printable(code) ? "%c" : "\\x%02X", (unsigned char)text[i]);
+            text_printf(out, utf8_is_printable(code) ? "%c" : "\\x%02X", (unsigned char)text[i]);
         text += n;
     }
+}
+
+/* Writes the text in one call, so that messages from several processes do not interleave. */
+static void write_and_free(FILE *file, struct text *out) {
+    char *text = text_finish(out);
+    if (text) fwrite(text, 1, out->length, file);
+    output_lost |= !text && file == stdout;
+    free(text);
+}
+
+void print_escaped(FILE *file, const char *text) {
+    struct text out = {0};
+    add_escaped(&out, text);
+    write_and_free(file, &out);
 }
 
 static size_t count_columns(const char *text, size_t length) {
@@ -97,7 +111,9 @@ static bool write_json_line(FILE *file, json_t *value) {
     char *line = jsonl_encode(value);
     if (!line) return false;
 
-    fprintf(file, "%s\n", line);
+    struct text out = {0};
+    text_printf(&out, "%s\n", line);
+    write_and_free(file, &out);
     free(line);
     return true;
 }
@@ -114,31 +130,25 @@ static void print_message(const char *level, const char *name, const char *forma
     char text[MESSAGE_SIZE];
     vsnprintf(text, sizeof text, format, arguments);
 
-    /* Write the line in one call, so that messages from several processes do not interleave. */
-    char *line = NULL;
-    size_t length = 0;
-    FILE *out = open_memstream(&line, &length);
-    if (!out) return;
-
     if (log_settings.json) {
         json_t *object = json_object();
         json_object_set_new(object, "time", jsonl_time(clock_wall_us() / 1000));
         json_object_set_new(object, "level", json_string(level));
         json_object_set_new(object, "name", jsonl_string(name));
         json_object_set_new(object, "message", jsonl_string(text));
-        write_json_line(out, object);
-    } else {
-        fputs("pawl: ", out);
-        if (name && *name) {
-            print_escaped(out, name);
-            fputs(": ", out);
-        }
-        print_escaped(out, text);
-        fputc('\n', out);
+        write_json_line(stderr, object);
+        return;
     }
 
-    if (fclose(out) == 0) fwrite(line, 1, length, stderr);
-    free(line);
+    struct text out = {0};
+    text_add(&out, "pawl: ");
+    if (name && *name) {
+        add_escaped(&out, name);
+        text_add(&out, ": ");
+    }
+    add_escaped(&out, text);
+    text_add_char(&out, '\n');
+    write_and_free(stderr, &out);
 }
 
 int log_error(int code, const char *name, const char *format, ...) {

@@ -4,6 +4,7 @@
  * line with --log json. */
 #ifndef PAWL_CLI_COMMON_OUTPUT_H
 #define PAWL_CLI_COMMON_OUTPUT_H
+#include "base/text.h"
 #include "cli/common/format.h"
 #include "cli/common/jsonl.h"
 #include "pawl.h"
@@ -55,6 +56,7 @@ void print_json_line(json_t *value);
 
 /* Prints untrusted text. Bytes that are unsafe on a terminal are written as \xNN. */
 void print_escaped(FILE *file, const char *text);
+void add_escaped(struct text *out, const char *text);
 
 /* Prints `prefix` and `text` as one line on stdout. On a terminal, the text wraps at `separator`
  * and is indented by the width of the prefix. Other output is not wrapped, so that grep works. */

@@ -4,7 +4,6 @@
 #include "os/clock.h"
 #include "os/poller.h"
 #include <limits.h>
-#include <poll.h>
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -86,7 +85,7 @@ static int run_request(struct seal *seal, int cancel_fd, pawl_error *error) {
         return PAWL_EINTERNAL;
     }
 
-    seal->is_abandoned = clock_wait_fd(request->done_fd, POLLIN, INT64_MAX, cancel_fd) != 1;
+    seal->is_abandoned = clock_wait_fd(request->done_fd, POLLER_READ, INT64_MAX, cancel_fd) != 1;
     if (seal->is_abandoned) return PAWL_ECANCELLED;
 
     pthread_join(thread, NULL);

@@ -4,10 +4,11 @@
  * is replaced atomically and keeps its mode. A new file is world-readable, because the exporter
  * runs as another user. Errors cause a warning and never fail the run. */
 #include "base/metrics.h"
+#include "base/text.h"
 #include "base/url.h"
 #include "cli/supervisor/state.h"
 #include "os/clock.h"
-#include "os/fs.h"
+#include "os/posix/fs.h"
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -169,12 +170,12 @@ static void add_run(struct metrics_file *metrics, const struct run_result *resul
 
 /* --- writing the metrics --- */
 
-static void write_gauges(const struct metrics_file *metrics, FILE *file) {
+static void write_gauges(const struct metrics_file *metrics, struct text *out) {
     for (int i = 0; i < N_GAUGES && metrics->has_run; i++) {
-        fprintf(file, "# HELP %s %s\n# TYPE %s gauge\n", gauges[i].name, gauges[i].help,
-                gauges[i].name);
-        metrics_label(file, gauges[i].name, "", "class", metrics->class);
-        fprintf(file, "} %.3f\n", metrics->gauge[i]);
+        text_printf(out, "# HELP %s %s\n# TYPE %s gauge\n", gauges[i].name, gauges[i].help,
+                    gauges[i].name);
+        metrics_label(out, gauges[i].name, "", "class", metrics->class);
+        text_printf(out, "} %.3f\n", metrics->gauge[i]);
     }
 }
 
@@ -194,10 +195,14 @@ static int write_metrics(int dir, struct metrics_file *metrics) {
         return error;
     }
 
-    metrics_write(&metrics->counters, false, file);
-    write_gauges(metrics, file);
-    if (fflush(file) || ferror(file) || !set_access(dir, metrics->file, fd)) error = errno;
+    struct text out = {0};
+    metrics_write(&metrics->counters, false, &out);
+    write_gauges(metrics, &out);
+    char *text = text_finish(&out);
+    if (!text || fputs(text, file) < 0 || fflush(file) || !set_access(dir, metrics->file, fd))
+        error = errno;
     if (fclose(file) && !error) error = errno;
+    free(text);
 
     if (!error && renameat(dir, temp_name, dir, metrics->file)) error = errno;
     if (error) unlinkat(dir, temp_name, 0);

@@ -2,7 +2,7 @@
  * that the command does not run if its outcome cannot be recorded. */
 #include "cli/supervisor/state.h"
 #include "os/clock.h"
-#include "os/fs.h"
+#include "os/posix/fs.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>

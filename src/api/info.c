@@ -21,13 +21,10 @@ PAWL_EXPORT void pawl_guarantees(pawl_client *client, pawl_backend_info *ret) {
 }
 
 PAWL_EXPORT size_t pawl_metrics(char *text, size_t size) {
-    char *full_text = NULL;
-    size_t length = 0;
-    FILE *file = open_memstream(&full_text, &length);
-    if (!file) return 0;
-
-    metrics_write(&process_metrics, true, file);
-    if (fclose(file)) length = 0;
+    struct text out = {0};
+    metrics_write(&process_metrics, true, &out);
+    char *full_text = text_finish(&out);
+    size_t length = full_text ? out.length : 0;
     if (size) {
         size_t n = length < size ? length : size - 1;
         if (n) memcpy(text, full_text, n);

@@ -11,12 +11,12 @@
 #include "core/group.h"
 #include "core/report.h"
 #include "os/clock.h"
+#include "os/poller.h"
+#include "os/process.h"
 #include "pawl_private.h"
 #include <inttypes.h>
-#include <poll.h>
 #include <stdio.h>
 #include <string.h>
-#include <unistd.h>
 
 #define RETRY_INTERVAL_MS 100
 
@@ -85,7 +85,7 @@ static int locate_record(struct once *once, pawl_error *error) {
 
 static struct period_record describe_start(const pawl_period *period) {
     struct period_record record = {period->start_ms, period->end_ms, period->now_ms, ""};
-    gethostname(record.host, sizeof record.host - 1);
+    process_host_name(record.host, sizeof record.host);
 
     /* The record needs a name that is one line and not empty. */
     record.host[strcspn(record.host, " \t\n")] = 0;
@@ -174,7 +174,7 @@ static int store(struct once *once, const char *text, pawl_error *error) {
     once->update.text = text;
     once->update.force = once->action == CLEAR;
 
-    for (;; poll(NULL, 0, RETRY_INTERVAL_MS)) {
+    for (;; clock_sleep_ms(RETRY_INTERVAL_MS)) {
         int code = locate_record(once, error);
         if (!code) code = send_update(once, error);
 

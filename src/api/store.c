@@ -139,7 +139,7 @@ static int finish(pawl_store *store, int code, pawl_error *error) {
 
 static void free_page(struct fence_page *page) {
     free(page->fences);
-    if (page->listing) closedir(page->listing);
+    if (page->close_listing) page->close_listing(page->listing);
 }
 #define AUTO_PAGE __attribute__((cleanup(free_page))) struct fence_page
 

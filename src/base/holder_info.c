@@ -3,11 +3,9 @@
 #include "base/url.h"
 #include "base/utf8.h"
 #include "os/process.h"
-#include <pwd.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
 #define ENCODED_LABEL_MAX 200
 #define SHOWN_LABEL_MAX 400 /* on etcd, the label of another program can have any length */
@@ -47,20 +45,18 @@ static void encode(const char *label, int64_t shown_pid, char *ret, size_t size)
     encode_label(label, encoded_label);
     size -= strlen("&label=") + strlen(encoded_label);
 
-    char host[65] = "";
+    char host[65];
     char pid[16];
-    gethostname(host, sizeof host - 1);
-    snprintf(pid, sizeof pid, "%d", (int)(shown_pid ? shown_pid : getpid()));
+    process_host_name(host, sizeof host);
+    snprintf(pid, sizeof pid, "%d", (int)(shown_pid ? shown_pid : process_id()));
 
     *ret = 0;
     append_field(ret, size - strlen("&pid=") - strlen(pid), "host", host, 64);
     append_field(ret, size, "pid", pid, sizeof pid);
 
-    char buffer[1024];
-    struct passwd entry;
-    struct passwd *found = NULL;
-    if (getpwuid_r(geteuid(), &entry, buffer, sizeof buffer, &found) == 0 && found)
-        append_field(ret, size, "user", found->pw_name, 32);
+    char user[64];
+    process_user_name(user, sizeof user);
+    append_field(ret, size, "user", user, 32);
     append_field(ret, size, "command", process_name(), 32);
 
     if (*encoded_label) strcat(strcat(ret, "&label="), encoded_label);

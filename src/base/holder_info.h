@@ -3,6 +3,7 @@
  * arguments are omitted, because they can contain secrets. */
 #ifndef PAWL_BASE_HOLDER_INFO_H
 #define PAWL_BASE_HOLDER_INFO_H
+#include "os/process.h"
 #include "pawl.h"
 #include <stdbool.h>
 #include <string.h>
@@ -13,7 +14,7 @@
 int holder_info_check_label(const char *label, pawl_error *error);
 
 /* Describes this process. `label` must pass holder_info_check_label, and a `pid` of 0 selects
- * getpid(). A long label can displace the command, the user and the host. */
+ * process_id(). A long label can displace the command, the user and the host. */
 void holder_info_encode(const char *label, int64_t pid, char ret[HOLDER_INFO_SIZE]);
 
 /* Starts the holder info of the grant with which pawl_break keeps a lock unavailable. */

@@ -47,6 +47,7 @@ struct lookup *lookup_start(const char *host, int port) {
     lookup->started_ns = clock_now_ns();
     lookup->port = port;
     strcpy(lookup->host, host);
+    socket_init();
     run_getaddrinfo(lookup, AI_NUMERICHOST);
     if (lookup->status == 0) {
         lookup->done_ns = max_i64(lookup->started_ns, 1);

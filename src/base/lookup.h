@@ -10,7 +10,7 @@
  * answer when an attempt has used it, or after 2 s if none was waiting. */
 #ifndef PAWL_BASE_LOOKUP_H
 #define PAWL_BASE_LOOKUP_H
-#include <netdb.h>
+#include "os/socket.h"
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <stdint.h>

@@ -1,7 +1,9 @@
 #include "base/metrics.h"
+#include "base/text.h"
 #include "base/utf8.h"
 #include "os/fs.h"
 #include <inttypes.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -108,37 +110,37 @@ void metrics_lost(struct metrics_class *class, int reason) {
 
 /* --- formatting --- */
 
-void metrics_label(FILE *file, const char *metric, const char *suffix, const char *key,
+void metrics_label(struct text *out, const char *metric, const char *suffix, const char *key,
                    const char *value) {
-    fprintf(file, "%s%s{%s=\"", metric, suffix, key);
+    text_printf(out, "%s%s{%s=\"", metric, suffix, key);
     for (; *value; value++) {
-        if (*value == '\\' || *value == '"') fputc('\\', file);
+        if (*value == '\\' || *value == '"') text_add_char(out, '\\');
         if (*value == '\n')
-            fputs("\\n", file);
+            text_add(out, "\\n");
         else
-            fputc(*value, file);
+            text_add_char(out, *value);
     }
-    fputc('"', file);
+    text_add_char(out, '"');
 }
 
-static void write_header(FILE *file, const char *metric, const char *type, const char *help) {
-    fprintf(file, "# HELP %s %s\n# TYPE %s %s\n", metric, help, metric, type);
+static void write_header(struct text *out, const char *metric, const char *type, const char *help) {
+    text_printf(out, "# HELP %s %s\n# TYPE %s %s\n", metric, help, metric, type);
 }
 
 /* Writes up to 6 decimals. Avoids %f, which would use the locale's decimal separator. */
-static void write_seconds(FILE *file, int64_t us, int decimals) {
+static void write_seconds(struct text *out, int64_t us, int decimals) {
     uint64_t size = us < 0 ? -(uint64_t)us : (uint64_t)us;
     uint64_t part = size % 1000000;
     for (int i = decimals; i < 6; i++)
         part /= 10;
-    fprintf(file, "%s%" PRIu64, us < 0 ? "-" : "", size / 1000000);
-    if (decimals) fprintf(file, ".%0*" PRIu64, decimals, part);
+    text_printf(out, "%s%" PRIu64, us < 0 ? "-" : "", size / 1000000);
+    if (decimals) text_printf(out, ".%0*" PRIu64, decimals, part);
 }
 
-static void write_value(FILE *file, int64_t us) {
-    fputs("} ", file);
-    write_seconds(file, us, 6);
-    fputc('\n', file);
+static void write_value(struct text *out, int64_t us) {
+    text_add(out, "} ");
+    write_seconds(out, us, 6);
+    text_add_char(out, '\n');
 }
 
 /* Returns the number of decimals needed to write the value exactly. */
@@ -151,7 +153,7 @@ static int decimals_needed(int64_t us) {
     return decimals;
 }
 
-static void write_histogram(FILE *file, const char *metric, const char *class,
+static void write_histogram(struct text *out, const char *metric, const char *class,
                             const struct metrics_histogram *histogram) {
     uint64_t cumulative = 0;
     uint64_t count = histogram->count;
@@ -159,18 +161,18 @@ static void write_histogram(FILE *file, const char *metric, const char *class,
 
     for (int i = 0; i < METRICS_BUCKETS; i++) {
         cumulative += histogram->bucket[i];
-        metrics_label(file, metric, "_bucket", "class", class);
-        fputs(",le=\"", file);
-        write_seconds(file, limits_us[i], decimals_needed(limits_us[i]));
-        fprintf(file, "\"} %" PRIu64 "\n", cumulative < count ? cumulative : count);
+        metrics_label(out, metric, "_bucket", "class", class);
+        text_add(out, ",le=\"");
+        write_seconds(out, limits_us[i], decimals_needed(limits_us[i]));
+        text_printf(out, "\"} %" PRIu64 "\n", cumulative < count ? cumulative : count);
     }
 
-    metrics_label(file, metric, "_bucket", "class", class);
-    fprintf(file, ",le=\"+Inf\"} %" PRIu64 "\n", count);
-    metrics_label(file, metric, "_sum", "class", class);
-    write_value(file, (int64_t)histogram->sum_us);
-    metrics_label(file, metric, "_count", "class", class);
-    fprintf(file, "} %" PRIu64 "\n", count);
+    metrics_label(out, metric, "_bucket", "class", class);
+    text_printf(out, ",le=\"+Inf\"} %" PRIu64 "\n", count);
+    metrics_label(out, metric, "_sum", "class", class);
+    write_value(out, (int64_t)histogram->sum_us);
+    metrics_label(out, metric, "_count", "class", class);
+    text_printf(out, "} %" PRIu64 "\n", count);
 }
 
 #define FOR_EACH_CLASS(metrics, class)                                                             \
@@ -178,74 +180,75 @@ static void write_histogram(FILE *file, const char *metric, const char *class,
                               *class##_end = class + atomic_load(&(metrics)->n_classes);           \
          class < class##_end; class ++)
 
-static void write_counters(struct metrics *metrics, FILE *file) {
-    write_header(file, "pawl_lock_acquisition_duration_seconds", "histogram",
+static void write_counters(struct metrics *metrics, struct text *out) {
+    write_header(out, "pawl_lock_acquisition_duration_seconds", "histogram",
                  "Time from requesting a lock to acquiring it.");
     FOR_EACH_CLASS(metrics, class) {
-        write_histogram(file, "pawl_lock_acquisition_duration_seconds", class->name,
+        write_histogram(out, "pawl_lock_acquisition_duration_seconds", class->name,
                         &class->acquisition);
     }
-    write_header(file, "pawl_lock_held_duration_seconds", "histogram",
+    write_header(out, "pawl_lock_held_duration_seconds", "histogram",
                  "Time from acquiring a lock to releasing or losing it.");
     FOR_EACH_CLASS(metrics, class) {
-        write_histogram(file, "pawl_lock_held_duration_seconds", class->name, &class->held);
+        write_histogram(out, "pawl_lock_held_duration_seconds", class->name, &class->held);
     }
-    write_header(file, "pawl_acquire_total", "counter", "Attempts to acquire a lock, by result.");
+    write_header(out, "pawl_acquire_total", "counter", "Attempts to acquire a lock, by result.");
     FOR_EACH_CLASS(metrics, class) {
         /* Write zero counters too, or Prometheus's increase() would miss the first event. */
         for (int i = 0; i < METRICS_RESULTS; i++) {
-            metrics_label(file, "pawl_acquire_total", "", "class", class->name);
-            fprintf(file, ",result=\"%s\"} %" PRIu64 "\n", results[i], (uint64_t)class->acquire[i]);
+            metrics_label(out, "pawl_acquire_total", "", "class", class->name);
+            text_printf(out, ",result=\"%s\"} %" PRIu64 "\n", results[i],
+                        (uint64_t)class->acquire[i]);
         }
     }
 
-    write_header(file, "pawl_lost_total", "counter", "Locks that were lost while held.");
+    write_header(out, "pawl_lost_total", "counter", "Locks that were lost while held.");
     FOR_EACH_CLASS(metrics, class) {
         for (int i = 0; i < METRICS_REASONS; i++) {
-            metrics_label(file, "pawl_lost_total", "", "class", class->name);
-            fprintf(file, ",reason=\"%s\"} %" PRIu64 "\n", reasons[i], (uint64_t)class->lost[i]);
+            metrics_label(out, "pawl_lost_total", "", "class", class->name);
+            text_printf(out, ",reason=\"%s\"} %" PRIu64 "\n", reasons[i], (uint64_t)class->lost[i]);
         }
     }
 
-    write_header(file, "pawl_renewal_failures_total", "counter",
+    write_header(out, "pawl_renewal_failures_total", "counter",
                  "Times that the renewals of a held lock started to fail or were overdue.");
     FOR_EACH_CLASS(metrics, class) {
-        metrics_label(file, "pawl_renewal_failures_total", "", "class", class->name);
-        fprintf(file, "} %" PRIu64 "\n", (uint64_t)class->renewal_failures);
+        metrics_label(out, "pawl_renewal_failures_total", "", "class", class->name);
+        text_printf(out, "} %" PRIu64 "\n", (uint64_t)class->renewal_failures);
     }
 
-    write_header(file, "pawl_stale_rejections_total", "counter",
+    write_header(out, "pawl_stale_rejections_total", "counter",
                  "Writes that a fence rejected because of a stale token.");
     FOR_EACH_CLASS(metrics, class) {
-        metrics_label(file, "pawl_stale_rejections_total", "", "class", class->name);
-        fprintf(file, "} %" PRIu64 "\n", (uint64_t)class->stale);
+        metrics_label(out, "pawl_stale_rejections_total", "", "class", class->name);
+        text_printf(out, "} %" PRIu64 "\n", (uint64_t)class->stale);
     }
 }
 
-static void write_gauges(struct metrics *metrics, FILE *file) {
-    write_header(file, "pawl_lock_waiters", "gauge", "Locks that this process is waiting for.");
+static void write_gauges(struct metrics *metrics, struct text *out) {
+    write_header(out, "pawl_lock_waiters", "gauge", "Locks that this process is waiting for.");
     FOR_EACH_CLASS(metrics, class) {
-        metrics_label(file, "pawl_lock_waiters", "", "class", class->name);
-        fprintf(file, "} %" PRId64 "\n", (int64_t)class->waiters);
+        metrics_label(out, "pawl_lock_waiters", "", "class", class->name);
+        text_printf(out, "} %" PRId64 "\n", (int64_t)class->waiters);
     }
 
-    write_header(file, "pawl_locks_held", "gauge", "Locks that this process holds now.");
+    write_header(out, "pawl_locks_held", "gauge", "Locks that this process holds now.");
     FOR_EACH_CLASS(metrics, class) {
-        metrics_label(file, "pawl_locks_held", "", "class", class->name);
-        fprintf(file, "} %" PRId64 "\n", (int64_t)class->locks_held);
+        metrics_label(out, "pawl_locks_held", "", "class", class->name);
+        text_printf(out, "} %" PRId64 "\n", (int64_t)class->locks_held);
     }
 
-    write_header(file, "pawl_renewal_lag_seconds", "gauge",
+    write_header(out, "pawl_renewal_lag_seconds", "gauge",
                  "Delay of the most recent renewal attempt.");
     FOR_EACH_CLASS(metrics, class) {
-        metrics_label(file, "pawl_renewal_lag_seconds", "", "class", class->name);
-        write_value(file, class->renewal_lag_us);
+        metrics_label(out, "pawl_renewal_lag_seconds", "", "class", class->name);
+        write_value(out, class->renewal_lag_us);
     }
 }
 
-void metrics_write(struct metrics *metrics, bool gauges, FILE *file) {
-    write_counters(metrics, file);
-    if (gauges) write_gauges(metrics, file);
+void metrics_write(struct metrics *metrics, bool gauges, struct text *out) {
+    write_counters(metrics, out);
+    if (gauges) write_gauges(metrics, out);
 }
 
 /* --- parsing --- */

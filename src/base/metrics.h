@@ -5,13 +5,13 @@
  * METRICS_CLASSES are counted as "other". */
 #ifndef PAWL_BASE_METRICS_H
 #define PAWL_BASE_METRICS_H
+#include "base/text.h"
 #include "pawl.h"
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
-#include <stdio.h>
 
 #define METRICS_CLASSES 100
 #define METRICS_CLASS_NAME 64
@@ -71,11 +71,11 @@ void metrics_acquired(struct metrics_class *class, int result);
 void metrics_lost(struct metrics_class *class, int reason);
 
 /* Writes the metrics as text. Set `gauges` to include the current state of a running process. */
-void metrics_write(struct metrics *metrics, bool gauges, FILE *file);
+void metrics_write(struct metrics *metrics, bool gauges, struct text *out);
 
 /* Starts a sample by writing METRIC{KEY="VALUE" with the value escaped. The caller ends the
  * line. */
-void metrics_label(FILE *file, const char *metric, const char *suffix, const char *key,
+void metrics_label(struct text *out, const char *metric, const char *suffix, const char *key,
                    const char *value);
 
 /* Adds a counter or histogram line from metrics_write to `metrics`. Returns false for other

@@ -1,24 +1,14 @@
 #include "base/password_pipe.h"
-#include <fnmatch.h>
+#include "os/fs.h"
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/stat.h>
-
-bool password_is_read_once(const char *path) {
-    if (strcmp(path, "/dev/stdin") == 0 || fnmatch("/dev/fd/*", path, 0) == 0 ||
-        fnmatch("/proc/self/fd/*", path, 0) == 0)
-        return true;
-
-    struct stat status;
-    return stat(path, &status) == 0 && !S_ISREG(status.st_mode);
-}
 
 bool password_needs_embedding(const struct url *url) {
     /* Search the parameters directly. url_param would mark one as read, and so write to a URL that
      * threads share. */
     for (size_t i = 0; url->authority && i < url->n_params; i++)
         if (strcmp(url->params[i].key, "password-file") == 0)
-            return password_is_read_once(url->params[i].value);
+            return fs_is_stream(url->params[i].value);
     return false;
 }
 

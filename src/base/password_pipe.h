@@ -3,11 +3,8 @@
 #define PAWL_BASE_PASSWORD_PIPE_H
 #include "base/url.h"
 
-/* Returns true for a pipe or a device, and for a path such as /dev/fd/3. That descriptor may refer
- * to another file later. */
-bool password_is_read_once(const char *path);
-
-/* Returns true if the URL has such a password-file, and a place to embed the password. */
+/* Returns true if the URL has such a password-file (fs_is_stream), and a place to embed the
+ * password. */
 bool password_needs_embedding(const struct url *url);
 
 /* Returns the text of that URL with `password` in place of its password-file, or NULL if memory is

@@ -3,6 +3,7 @@
 #include "base/lookup.h"
 #include "base/percent.h"
 #include "base/redact.h"
+#include "base/text.h"
 #include "base/url_alias.h"
 #include <ctype.h>
 #include <errno.h>
@@ -309,16 +310,16 @@ static int refuse_hidden_setting(pawl_error *error) {
 
 /* Writes the raw pair [from, to), which starts with its separator. Its value starts at `value`.
  * Once *after_secret is set, a pair may be the rest of an unescaped password. */
-static void show_pair(FILE *file, bool *after_secret, const char *key, const char *from,
+static void show_pair(struct text *out, bool *after_secret, const char *key, const char *from,
                       const char *value, const char *to) {
     if (url_matches(EXACT_SECRET_KEYS, key)) {
-        fprintf(file, "%.*s" REDACTED, (int)(value - from), from);
+        text_printf(out, "%.*s" REDACTED, (int)(value - from), from);
         *after_secret = true;
     } else if (redact_is_secret_key(key)) {
-        if (!*after_secret) fprintf(file, "%.*s" REDACTED, (int)strspn(from, "?& "), from);
+        if (!*after_secret) text_printf(out, "%.*s" REDACTED, (int)strspn(from, "?& "), from);
         *after_secret = true;
     } else if (!*after_secret || (value < to && url_matches(KNOWN_KEYS, key))) {
-        fprintf(file, "%.*s", (int)(to - from), from);
+        text_printf(out, "%.*s", (int)(to - from), from);
     }
 }
 
@@ -348,7 +349,8 @@ static bool add_keyword(char *list, size_t size, const char *key) {
 }
 
 /* Checks and shows "keyword = value keyword = value". The PostgreSQL backend passes it to libpq. */
-static int show_keywords(FILE *file, bool *after_secret, const char *text, pawl_error *error) {
+static int show_keywords(struct text *out, bool *after_secret, const char *text,
+                         pawl_error *error) {
     const char *end = strchrnul(text, '?');
     char seen[1024] = " ";
     for (const char *from = text, *to; from + strspn(from, SPACES) < end; from = to) {
@@ -386,7 +388,7 @@ static int show_keywords(FILE *file, bool *after_secret, const char *text, pawl_
         if (!code && !add_keyword(seen, sizeof seen, key))
             code = error_set(error, PAWL_EINVALID, NULL, "invalid URL: keyword '%s' is given twice",
                              *after_secret ? REDACTED : key);
-        if (!code) show_pair(file, after_secret, key, from, value, to);
+        if (!code) show_pair(out, after_secret, key, from, value, to);
         free(key);
         free_secret(copy);
         if (code) return code;
@@ -402,7 +404,7 @@ static bool user_is_public(const struct url *url) {
     return url->password || url_matches("postg* pgsql psql pgx*", url->scheme);
 }
 
-static void show_address(struct url *url, FILE *file) {
+static void show_address(struct url *url, struct text *out) {
     const char *from = url->rest;
     if (url->user || url->password) {
         const char *user = from + strlen("//");
@@ -413,37 +415,34 @@ static void show_address(struct url *url, FILE *file) {
         if (*secret == ':') secret++;
 
         url->has_secret = secret < at_sign;
-        fprintf(file, "%.*s%s", (int)(secret - from), from, url->has_secret ? REDACTED : "");
+        text_printf(out, "%.*s%s", (int)(secret - from), from, url->has_secret ? REDACTED : "");
         from = at_sign;
     }
-    fprintf(file, "%.*s", (int)strcspn(from, "?"), from);
+    text_printf(out, "%.*s", (int)strcspn(from, "?"), from);
 }
 
 /* Sets url->redacted and url->has_secret from the fields that the parser has accepted. */
 static int build_redacted(struct url *url, pawl_error *error) {
-    size_t length;
+    struct text out = {0};
     bool after_secret = false;
-    FILE *file = open_memstream(&url->redacted, &length);
-    if (!file) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-
     int code = PAWL_OK;
-    fprintf(file, "%s:", url->scheme);
+    text_printf(&out, "%s:", url->scheme);
     if (has_keywords(url))
-        code = show_keywords(file, &after_secret, url->rest, error);
+        code = show_keywords(&out, &after_secret, url->rest, error);
     else
-        show_address(url, file);
+        show_address(url, &out);
 
     const char *from = strchr(url->rest, '?');
     for (size_t i = 0; !code && i < url->n_params; i++) {
         const char *to = strchrnul(from + 1, '&');
         const char *equals = find_or_end(from, to, '=');
-        show_pair(file, &after_secret, url->params[i].key, from, equals < to ? equals + 1 : to, to);
+        show_pair(&out, &after_secret, url->params[i].key, from, equals < to ? equals + 1 : to, to);
         from = to;
     }
 
     url->has_secret |= after_secret;
-    if (fclose(file) != 0 || !url->redacted)
-        return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    url->redacted = text_finish(&out);
+    if (!url->redacted) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     return code;
 }
 

@@ -1,8 +1,8 @@
 /* A parameter that decides where or how safely to connect is translated or refused. A parameter is
  * dropped only if it is listed here. All others reach the backend, which rejects unknown ones. */
 #include "base/url_alias.h"
+#include "os/compat.h"
 #include <ctype.h>
-#include <fnmatch.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

@@ -180,7 +180,7 @@ static bool has_ready_fd(const struct wait_set *set) {
  * because the call may be waiting for another one. */
 static bool has_partial_reply(const struct conn *conn, int64_t now_ns) {
     return conn->n_calls > 0 && conn->wait_set.n_fds == 1 &&
-           conn->wait_set.fds[0].revents == POLLIN && now_ns - conn->progress_ns < MAX_CALL_NS;
+           conn->wait_set.fds[0].revents == POLLER_READ && now_ns - conn->progress_ns < MAX_CALL_NS;
 }
 
 int64_t conn_next_ns(const struct conn *conn) {

@@ -169,7 +169,7 @@ static void process_if_due(struct task *task) {
 /* The set may have changed during the poll, so a result counts only if its descriptor is still at
  * the same position. Nothing is lost, because the next poll reports a descriptor that is still
  * ready. */
-void notifier_read(struct notifier *notifier, const struct pollfd *fds, size_t n) {
+void notifier_read(struct notifier *notifier, const struct poll_entry *fds, size_t n) {
     struct wait_set *set = &notifier->wait_set;
     bool is_ready = false;
 
@@ -265,19 +265,19 @@ static bool needs_worker(const struct notifier *notifier) {
     return notifier->state == CHANNEL_OPEN && notifier->n_expecting > 0 && !notifier->listener;
 }
 
-static size_t copy_fds(const struct wait_set *set, struct pollfd ret[WAIT_SET_MAX_FDS]) {
+static size_t copy_fds(const struct wait_set *set, struct poll_entry ret[WAIT_SET_MAX_FDS]) {
     for (int i = 0; i < set->n_fds; i++)
-        ret[i] = (struct pollfd){.fd = set->fds[i].fd, .events = set->fds[i].events};
+        ret[i] = (struct poll_entry){.fd = set->fds[i].fd, .events = set->fds[i].events};
     return (size_t)set->n_fds;
 }
 
 size_t notifier_caller_fds(struct notifier *notifier, struct caller *caller,
-                           struct pollfd ret[WAIT_SET_MAX_FDS]) {
+                           struct poll_entry ret[WAIT_SET_MAX_FDS]) {
     if (!notifier->listener) notifier->listener = caller;
     return notifier->listener == caller ? copy_fds(&notifier->wait_set, ret) : 0;
 }
 
-size_t notifier_worker_fds(struct notifier *notifier, struct pollfd ret[WAIT_SET_MAX_FDS]) {
+size_t notifier_worker_fds(struct notifier *notifier, struct poll_entry ret[WAIT_SET_MAX_FDS]) {
     notifier->worker_listens = needs_worker(notifier);
     return notifier->worker_listens ? copy_fds(&notifier->wait_set, ret) : 0;
 }

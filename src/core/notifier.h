@@ -82,11 +82,11 @@ int64_t notifier_check_delayed(struct subscriber *subscriber, int64_t now_ns);
 
 /* Store the descriptors that the thread must poll, and return their number. */
 size_t notifier_caller_fds(struct notifier *notifier, struct caller *caller,
-                           struct pollfd ret[WAIT_SET_MAX_FDS]);
-size_t notifier_worker_fds(struct notifier *notifier, struct pollfd ret[WAIT_SET_MAX_FDS]);
+                           struct poll_entry ret[WAIT_SET_MAX_FDS]);
+size_t notifier_worker_fds(struct notifier *notifier, struct poll_entry ret[WAIT_SET_MAX_FDS]);
 
 /* Takes those descriptors after the poll, and wakes the subscribers that have a notification. */
-void notifier_read(struct notifier *notifier, const struct pollfd *fds, size_t n);
+void notifier_read(struct notifier *notifier, const struct poll_entry *fds, size_t n);
 void notifier_remove_caller(struct notifier *notifier, const struct caller *caller);
 
 /* Wakes the worker if a notification is expected and no thread polls the channel. */

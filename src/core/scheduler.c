@@ -4,7 +4,6 @@
 #include "os/thread.h"
 #include <assert.h>
 #include <errno.h>
-#include <poll.h>
 #include <string.h>
 
 void scheduler_init(struct scheduler *scheduler) {
@@ -140,12 +139,12 @@ void scheduler_report_readable(struct scheduler *scheduler, struct watch *watch,
 }
 
 /* Polls without the mutex. Returns false after a signal. */
-static bool poll_unlocked(struct scheduler *scheduler, struct pollfd *fds, size_t n,
+static bool poll_unlocked(struct scheduler *scheduler, struct poll_entry *fds, size_t n,
                           int64_t until_ns) {
     scheduler_unlock(scheduler);
-    bool failed = poll(fds, (nfds_t)n, clock_poll_ms(clock_now_ns(), until_ns)) < 0;
+    bool failed = poller_wait(fds, n, clock_poll_ms(clock_now_ns(), until_ns)) < 0;
     bool interrupted = failed && errno == EINTR;
-    if (failed && !interrupted) poll(NULL, 0, FALLBACK_SLEEP_MS); /* avoids a busy loop */
+    if (failed && !interrupted) clock_sleep_ms(FALLBACK_SLEEP_MS); /* avoids a busy loop */
     scheduler_lock(scheduler);
     return !interrupted;
 }
@@ -165,13 +164,13 @@ void scheduler_set_alarm(struct scheduler *scheduler, int64_t at_ns) {
     scheduler_wake_worker(scheduler);
 }
 
-void scheduler_sleep_worker(struct scheduler *scheduler, struct pollfd *fds, size_t n,
+void scheduler_sleep_worker(struct scheduler *scheduler, struct poll_entry *fds, size_t n,
                             int64_t until_ns) {
     const struct heap_node *timer = heap_first(&scheduler->timers);
     if (timer) scheduler_set_alarm(scheduler, timer->at_ns);
     scheduler_set_alarm(scheduler, until_ns);
 
-    fds[0] = (struct pollfd){.fd = scheduler->worker_fd, .events = POLLIN};
+    fds[0] = (struct poll_entry){.fd = scheduler->worker_fd, .events = POLLER_READ};
     scheduler->worker_sleeps = true;
     poll_unlocked(scheduler, fds, n, scheduler->alarm_ns);
     scheduler->worker_sleeps = false;
@@ -232,12 +231,12 @@ static void return_wakeup(struct scheduler *scheduler, int fd, bool signalled) {
         poller_close(&fd);
 }
 
-static bool poll_caller(struct scheduler *scheduler, struct caller *caller, struct pollfd *fds,
+static bool poll_caller(struct scheduler *scheduler, struct caller *caller, struct poll_entry *fds,
                         size_t n) {
     int64_t until_ns = caller->sleeps_until_ns;
     int fd = take_wakeup(scheduler);
     if (fd < 0) until_ns = min_i64(until_ns, clock_after_ms(clock_now_ns(), FALLBACK_SLEEP_MS));
-    fds[0] = (struct pollfd){.fd = fd, .events = POLLIN};
+    fds[0] = (struct poll_entry){.fd = fd, .events = POLLER_READ};
 
     caller->wakeup_fd = fd;
     scheduler->n_polling++;
@@ -249,8 +248,8 @@ static bool poll_caller(struct scheduler *scheduler, struct caller *caller, stru
     return undisturbed;
 }
 
-bool scheduler_sleep_caller(struct scheduler *scheduler, struct caller *caller, struct pollfd *fds,
-                            size_t n, int64_t until_ns) {
+bool scheduler_sleep_caller(struct scheduler *scheduler, struct caller *caller,
+                            struct poll_entry *fds, size_t n, int64_t until_ns) {
     caller->sleeps_until_ns = min_i64(until_ns, caller->task->timer.at_ns);
     caller->awake = 0;
     bool undisturbed =

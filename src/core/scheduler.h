@@ -36,7 +36,7 @@ struct caller {
     struct caller *next;
     int64_t sleeps_until_ns;
     atomic_uint awake;
-    int wakeup_fd; /* -1 unless the thread is in poll(2) */
+    int wakeup_fd; /* -1 unless the thread is in poller_wait */
 };
 
 enum { WATCH_CANCEL, WATCH_BACKEND, WATCH_FDS };
@@ -69,7 +69,7 @@ struct scheduler {
 
     int spare_wakeups[SCHEDULER_MAX_WAKEUPS];
     int n_spare_wakeups;
-    int n_polling; /* callers in poll(2) */
+    int n_polling; /* callers in poller_wait */
 };
 
 void scheduler_init(struct scheduler *scheduler);
@@ -117,10 +117,10 @@ void scheduler_wake_worker(struct scheduler *scheduler);
  * a series of short-lived locks wakes the worker only for the first one. */
 void scheduler_set_alarm(struct scheduler *scheduler, int64_t at_ns);
 
-struct pollfd;
+struct poll_entry;
 
 /* Unlocks the mutex and polls until `until_ns`, the next timer or a wakeup. Fills fds[0]. */
-void scheduler_sleep_worker(struct scheduler *scheduler, struct pollfd *fds, size_t n,
+void scheduler_sleep_worker(struct scheduler *scheduler, struct poll_entry *fds, size_t n,
                             int64_t until_ns);
 
 /* --- callers --- */
@@ -130,6 +130,6 @@ void scheduler_detach(struct scheduler *scheduler, struct caller *caller);
 void scheduler_wake_caller(struct scheduler *scheduler, struct caller *caller);
 
 /* Like scheduler_sleep_worker. Uses no descriptor if `n` is 1. Returns false after a signal. */
-bool scheduler_sleep_caller(struct scheduler *scheduler, struct caller *caller, struct pollfd *fds,
-                            size_t n, int64_t until_ns);
+bool scheduler_sleep_caller(struct scheduler *scheduler, struct caller *caller,
+                            struct poll_entry *fds, size_t n, int64_t until_ns);
 #endif

@@ -1,4 +1,5 @@
 #include "core/scope.h"
+#include "os/process.h"
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
@@ -16,7 +17,7 @@ static void unlock_chains(void) {
 }
 
 __attribute__((constructor)) static void register_fork_handlers(void) {
-    pthread_atfork(lock_chains, unlock_chains, unlock_chains);
+    process_on_fork(lock_chains, unlock_chains, unlock_chains);
 }
 
 struct scope *scope_new(const struct claim *claim, struct scope *outer) {

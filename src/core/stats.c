@@ -1,5 +1,6 @@
 #include "core/stats.h"
 #include "os/clock.h"
+#include "os/process.h"
 
 struct metrics process_metrics = METRICS_INIT;
 
@@ -13,7 +14,7 @@ static void after_fork(void) {
 }
 
 __attribute__((constructor)) static void register_fork_handlers(void) {
-    pthread_atfork(before_fork, after_fork, after_fork);
+    process_on_fork(before_fork, after_fork, after_fork);
 }
 
 void stats_init(struct stats *stats, const char *name) {

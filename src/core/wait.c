@@ -12,11 +12,11 @@ enum {
 
 /* Returns the size of the set, which is 1 if the thread has nothing to poll. */
 static size_t fill_poll_set(pawl_client *client, struct caller *caller, pawl_lock *lock,
-                            struct pollfd fds[N_SLOTS]) {
+                            struct poll_entry fds[N_SLOTS]) {
     struct lock_extra *extra = lock ? lock->extra : NULL;
     size_t n = SLOT_CONN;
     for (size_t i = 0; i < n; i++)
-        fds[i] = (struct pollfd){.fd = -1, .events = POLLIN};
+        fds[i] = (struct poll_entry){.fd = -1, .events = POLLER_READ};
 
     for (int i = 0; caller->conn && i < caller->conn->wait_set.n_fds; i++)
         fds[n++] = caller->conn->wait_set.fds[i];
@@ -44,7 +44,7 @@ static size_t fill_poll_set(pawl_client *client, struct caller *caller, pawl_loc
 static bool sleep_once(pawl_client *client, const struct task_wait *wait, struct caller *caller) {
     struct lock_extra *extra = wait->lock ? wait->lock->extra : NULL;
     struct conn *conn = caller->conn;
-    struct pollfd fds[N_SLOTS];
+    struct poll_entry fds[N_SLOTS];
     size_t n = fill_poll_set(client, caller, wait->lock, fds);
     size_t notifier_slot = SLOT_CONN + (conn ? (size_t)conn->wait_set.n_fds : 0);
     int64_t until_ns = wait->until_ns;

@@ -20,14 +20,14 @@ enum { SLOT_WAKEUP, SLOT_NOTIFIER };
 
 /* The set is rebuilt before each sleep. */
 struct poll_set {
-    struct pollfd *fds;
+    struct poll_entry *fds;
     size_t n;
     size_t n_notifier_fds;
     size_t capacity;
     bool incomplete; /* an allocation failed */
     int64_t sessions_paused_until_ns;
     /* Initial storage, so that the pipelined connections need no allocation. */
-    struct pollfd storage[SLOT_NOTIFIER + (1 + ROUTE_MAX_CONNS) * WAIT_SET_MAX_FDS];
+    struct poll_entry storage[SLOT_NOTIFIER + (1 + ROUTE_MAX_CONNS) * WAIT_SET_MAX_FDS];
 };
 
 static void free_poll_set(struct poll_set *set) {
@@ -35,7 +35,7 @@ static void free_poll_set(struct poll_set *set) {
 }
 
 static bool grow_poll_set(struct poll_set *set) {
-    struct pollfd *fds = malloc(2 * set->capacity * sizeof *fds);
+    struct poll_entry *fds = malloc(2 * set->capacity * sizeof *fds);
     if (!fds) return false;
 
     memcpy(fds, set->fds, set->n * sizeof *fds);
@@ -46,7 +46,7 @@ static bool grow_poll_set(struct poll_set *set) {
 }
 
 /* Returns the position of the first descriptor, or -1 if memory is exhausted. */
-static int add_fds(struct poll_set *set, const struct pollfd *fds, size_t n) {
+static int add_fds(struct poll_set *set, const struct poll_entry *fds, size_t n) {
     if (set->n + n > set->capacity && !grow_poll_set(set)) {
         set->incomplete = true;
         return -1;
@@ -58,11 +58,11 @@ static int add_fds(struct poll_set *set, const struct pollfd *fds, size_t n) {
 }
 
 static int add_input(struct poll_set *set, int fd) {
-    return add_fds(set, &(struct pollfd){.fd = fd, .events = POLLIN}, 1);
+    return add_fds(set, &(struct poll_entry){.fd = fd, .events = POLLER_READ}, 1);
 }
 
-/* Many locks can share one cancel descriptor, and poll(2) limits the size of the set. Consecutive
- * watches of the same descriptor therefore share one entry. */
+/* Many locks can share one cancel descriptor, and poller_wait limits the size of the set.
+ * Consecutive watches of the same descriptor therefore share one entry. */
 static void add_watches(struct poll_set *set, struct scheduler *scheduler, int index) {
     int slot = -1;
     list_for_each (watch, &scheduler->watches, link) {
@@ -82,7 +82,7 @@ static void add_sessions(pawl_client *client, struct poll_set *set) {
     if (paused) scheduler_set_alarm(&client->scheduler, set->sessions_paused_until_ns);
 
     list_for_each (conn, &client->pool.routes.conns, link) {
-        struct pollfd entry = {.fd = conn->session_fd, .events = socket_hangup_events()};
+        struct poll_entry entry = {.fd = conn->session_fd, .events = socket_hangup_events()};
         bool is_live = entry.fd >= 0 && conn->state != CONN_STATE_CLOSED && !conn->must_close;
         conn->session_slot = is_live && !paused ? add_fds(set, &entry, 1) : -1;
     }
@@ -91,7 +91,7 @@ static void add_sessions(pawl_client *client, struct poll_set *set) {
 static void dispatch_sessions(pawl_client *client, struct poll_set *set) {
     list_for_each (conn, &client->pool.routes.conns, link) {
         int events = conn->session_slot >= 0 ? set->fds[conn->session_slot].revents : 0;
-        if (events == POLLIN)
+        if (events == POLLER_READ)
             set->sessions_paused_until_ns = clock_after_ms(clock_now_ns(), SESSION_PAUSE_MS);
         else if (events)
             pool_discard(&client->pool, conn);

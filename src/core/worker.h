@@ -1,5 +1,5 @@
 /* The client's background thread. It runs the timers, renews leases, and drives all connections
- * that no caller drives. It waits only in poll(2), never for a particular reply. */
+ * that no caller drives. It waits only in poller_wait, never for a particular reply. */
 #ifndef PAWL_CORE_WORKER_H
 #define PAWL_CORE_WORKER_H
 #include "core/context.h"

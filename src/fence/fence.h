@@ -26,7 +26,6 @@
 #define PAWL_FENCE_FENCE_H
 #include "backend.h"
 #include "pawl_fence.h"
-#include <dirent.h>
 
 #define FENCE_NAME_MAX 512
 #define FENCE_WRITER_MAX 255
@@ -83,7 +82,8 @@ struct fence_page {
     /* The position after this page. Each store uses the fields that it needs. */
     char cursor[2 * FENCE_NAME_MAX + 1];
     int node;
-    DIR *listing;
+    void *listing;
+    void (*close_listing)(void *); /* NULL if there is no listing */
 };
 
 /* Appends a fence and returns it, or returns NULL if memory is exhausted. The strings may be NULL.

@@ -14,10 +14,10 @@ static bool poll_set(struct wait_set *set, struct deadline deadline) {
     assert(n >= 0 && n <= WAIT_SET_MAX_FDS);
     assert(n > 0 || set->wake_at_ns != INT64_MAX); /* an unfinished step waits for something */
 
-    struct pollfd fds[WAIT_SET_MAX_FDS + 1];
+    struct poll_entry fds[WAIT_SET_MAX_FDS + 1];
     memcpy(fds, set->fds, (size_t)n * sizeof *fds);
-    fds[n] = (struct pollfd){.fd = deadline.cancel_fd, .events = POLLIN};
-    if (poll(fds, (nfds_t)n + 1, clock_poll_ms(clock_now_ns(), until_ns)) >= 0) {
+    fds[n] = (struct poll_entry){.fd = deadline.cancel_fd, .events = POLLER_READ};
+    if (poller_wait(fds, (size_t)n + 1, clock_poll_ms(clock_now_ns(), until_ns)) >= 0) {
         memcpy(set->fds, fds, (size_t)n * sizeof *fds);
         return !fds[n].revents;
     }
@@ -77,7 +77,7 @@ int drive_conn(const struct conn_ops *ops, struct backend_conn *conn, drive_cond
 
 void wait_set_add(struct wait_set *set, int fd, short events) {
     if (set->n_fds < WAIT_SET_MAX_FDS)
-        set->fds[set->n_fds++] = (struct pollfd){.fd = fd, .events = events};
+        set->fds[set->n_fds++] = (struct poll_entry){.fd = fd, .events = events};
     else if (fd >= 0)
         wait_set_wake_at(set, clock_after_ms(clock_now_ns(), UNPOLLED_INTERVAL_MS));
 }
@@ -86,7 +86,7 @@ void wait_set_wake_at(struct wait_set *set, int64_t at_ns) {
     set->wake_at_ns = min_i64(set->wake_at_ns, at_ns);
 }
 
-const struct pollfd *wait_set_find(const struct wait_set *set, int fd) {
+const struct poll_entry *wait_set_find(const struct wait_set *set, int fd) {
     for (int i = 0; i < set->n_fds; i++)
         if (set->fds[i].fd == fd) return &set->fds[i];
     return NULL;

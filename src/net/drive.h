@@ -33,7 +33,7 @@
  * `next` with revents filled in. A step can run although nothing is ready. */
 typedef bool drive_step_fn(void *data, const struct wait_set *ready, struct wait_set *next);
 
-/* Alternates between `step` and poll(2). Returns PAWL_OK, PAWL_ETIMEOUT or PAWL_ECANCELLED. */
+/* Alternates between `step` and poller_wait. Returns PAWL_OK, PAWL_ETIMEOUT or PAWL_ECANCELLED. */
 int drive(drive_step_fn *step, void *data, struct deadline deadline);
 
 typedef bool drive_condition_fn(const void *data);
@@ -52,7 +52,7 @@ void wait_set_add(struct wait_set *set, int fd, short events);
 void wait_set_wake_at(struct wait_set *set, int64_t at_ns);
 
 /* Returns the entry of `fd`, or NULL. */
-const struct pollfd *wait_set_find(const struct wait_set *set, int fd);
+const struct poll_entry *wait_set_find(const struct wait_set *set, int fd);
 
 /* Returns a deadline after 1/n of the remaining time, so that the first of `n` attempts leaves time
  * for the others. */

@@ -3,16 +3,15 @@
 #include "base/percent.h"
 #include "net/drive.h"
 #include "os/clock.h"
+#include "os/poller.h"
+#include "os/socket.h"
 #include <assert.h>
 #include <errno.h>
 #include <nghttp2/nghttp2.h>
-#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/socket.h>
 #include <time.h>
-#include <unistd.h>
 
 #define BODY_MAX (64u << 20)      /* far larger than any expected reply */
 #define LAST_STREAM_ID 0x7ffffff0 /* Reconnect before the IDs run out at 2^31. */
@@ -242,7 +241,7 @@ struct http2 *http2_open(int fd, struct tls *tls, const char *authority, bool se
     struct http2 *http = calloc(1, sizeof *http);
     if (!http) {
         tls_close(tls, true);
-        close(fd);
+        socket_close(fd);
         return NULL;
     }
 
@@ -262,7 +261,7 @@ enum op_result http2_connect(int fd, const char *host, int port, const struct tl
     snprintf(node, sizeof node, strchr(host, ':') ? "[%.110s]:%d" : "%.110s:%d", host, port);
 
     if (options && tls_connect(fd, options, host, node, deadline, &tls, error) != OP_OK) {
-        close(fd);
+        socket_close(fd);
         return OP_FAILED;
     }
     *ret = http2_open(fd, tls, node, options != NULL, node);
@@ -273,17 +272,16 @@ enum op_result http2_connect(int fd, const char *host, int port, const struct tl
 }
 
 void http2_close(struct http2 *http, enum close_mode mode) {
-    const struct linger discard = {.l_onoff = 1};
     if (!http) return;
     if (mode == CLOSE_FORKED) { /* a thread of the parent may have been inside either library */
-        close(http->fd);
+        socket_close(http->fd);
         return;
     }
 
-    if (mode == CLOSE_ABORT) setsockopt(http->fd, SOL_SOCKET, SO_LINGER, &discard, sizeof discard);
+    if (mode == CLOSE_ABORT) socket_abort_on_close(http->fd);
     if (http->session) nghttp2_session_del(http->session);
     tls_close(http->tls, mode != CLOSE_NORMAL);
-    close(http->fd);
+    socket_close(http->fd);
     map_free(&http->calls_by_id);
     free(http);
 }
@@ -313,7 +311,7 @@ bool http2_is_unusable(const struct http2 *http) {
 }
 
 short http2_poll_events(const struct http2 *http) {
-    return (short)(POLLIN | (http->out_used > 0 ? http->events : 0));
+    return (short)(POLLER_READ | (http->out_used > 0 ? http->events : 0));
 }
 
 void http2_shut_down(struct http2 *http) {
@@ -395,9 +393,9 @@ static int send_all(struct http2 *http, bool *progressed) {
         if (http->out_used == 0) return 1;
         const uint8_t *from = http->out + http->out_sent;
         size_t remaining = http->out_used - http->out_sent;
-        http->events = POLLOUT;
+        http->events = POLLER_WRITE;
         ssize_t n = http->tls ? tls_send(http->tls, from, remaining, &http->events)
-                              : send(http->fd, from, remaining, MSG_NOSIGNAL | MSG_DONTWAIT);
+                              : socket_send(http->fd, from, remaining);
         if (n > 0) {
             http->out_sent += (size_t)n;
             if (http->out_sent == http->out_used) http->out_sent = http->out_used = 0;
@@ -427,9 +425,9 @@ static const char *detect_wrong_protocol(const uint8_t *first, size_t n) {
 static int receive_all(struct http2 *http, bool *progressed) {
     uint8_t buffer[16384];
     for (;;) {
-        http->events = POLLIN;
+        http->events = POLLER_READ;
         ssize_t n = http->tls ? tls_recv(http->tls, buffer, sizeof buffer, &http->events)
-                              : recv(http->fd, buffer, sizeof buffer, MSG_DONTWAIT);
+                              : socket_recv(http->fd, buffer, sizeof buffer);
         if (n < 0 && errno == EINTR) continue;
         if (n < 0 && errno == EAGAIN) return 0;
         if (n == 0) errno = 0;

@@ -1,8 +1,6 @@
 #include "net/resolve.h"
 #include "net/drive.h"
-#include <arpa/inet.h>
 #include <assert.h>
-#include <netinet/in.h>
 #include <string.h>
 
 bool resolution_start(struct resolution *resolution, struct resolver *resolver, const char *host,
@@ -33,9 +31,9 @@ bool resolution_is_done(const struct resolution *resolution) {
 
 void resolution_wait_set(const struct resolution *resolution, struct wait_set *set) {
     const struct lookup *earlier = resolution->earlier;
-    wait_set_add(set, resolution->own->done_fd, POLLIN);
+    wait_set_add(set, resolution->own->done_fd, POLLER_READ);
     if (earlier && (!earlier->done_ns || has_answer(earlier)))
-        wait_set_add(set, earlier->done_fd, POLLIN);
+        wait_set_add(set, earlier->done_fd, POLLER_READ);
 }
 
 void resolution_explain_timeout(const struct resolution *resolution, pawl_error *error) {
@@ -113,14 +111,10 @@ bool resolve_is_loopback(const char *host, struct deadline deadline) {
 void resolve_peer(int fd, char ret[64]) {
     struct sockaddr_storage remote;
     struct sockaddr_storage local;
-    socklen_t remote_size = sizeof remote;
-    socklen_t local_size = sizeof local;
     char local_ip[INET6_ADDRSTRLEN];
 
     *ret = 0;
-    if (getpeername(fd, (struct sockaddr *)&remote, &remote_size) ||
-        getsockname(fd, (struct sockaddr *)&local, &local_size))
-        return;
+    if (!socket_addresses(fd, &local, &remote)) return;
     if (remote.ss_family == AF_UNIX) strcpy(ret, THIS_MACHINE);
     if (remote.ss_family != AF_INET && remote.ss_family != AF_INET6) return;
     if (!inet_ntop(remote.ss_family, ip_of(&remote), ret, 64) ||

@@ -4,7 +4,7 @@
 #define PAWL_NET_RESOLVE_H
 #include "backend.h"
 #include "base/lookup.h"
-#include <sys/socket.h>
+#include "os/socket.h"
 
 #define RESOLVE_MAX 8
 struct address_list {

@@ -6,12 +6,9 @@
 #include "os/socket.h"
 #include <assert.h>
 #include <errno.h>
-#include <netinet/in.h>
-#include <netinet/tcp.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
 #define STAGGER_MS 100
 #define HANDSHAKE_PATIENCE_MS 1000
@@ -33,7 +30,7 @@ static bool start_attempt(struct tcp_race *race, int i) {
     const struct sockaddr *address = (const struct sockaddr *)&race->addresses.address[i];
     int fd = socket_open(address->sa_family);
 
-    if (fd >= 0 && (connect(fd, address, race->addresses.length[i]) == 0 || errno == EINPROGRESS)) {
+    if (fd >= 0 && socket_start_connect(fd, address, race->addresses.length[i])) {
         race->sockets[i] = fd;
         race->n_connecting++;
         return true;
@@ -41,7 +38,7 @@ static bool start_attempt(struct tcp_race *race, int i) {
 
     race->last_errno = errno;
     race->sockets[i] = -1;
-    if (fd >= 0) close(fd);
+    if (fd >= 0) socket_close(fd);
     return false;
 }
 
@@ -94,7 +91,7 @@ static void postpone_other_attempts(struct tcp_race *race) {
     for (int i = race->n_started - 1; i >= 0; i--) {
         if (race->sockets[i] < 0) continue;
 
-        close(race->sockets[i]);
+        socket_close(race->sockets[i]);
         race->sockets[i] = -1;
         race->n_started--;
         race->addresses.address[race->n_started] = race->addresses.address[i];
@@ -106,24 +103,18 @@ static void postpone_other_attempts(struct tcp_race *race) {
 }
 
 static enum op_result finish_attempt(struct tcp_race *race, int i, int *ret_fd, pawl_error *error) {
-    const int enable = 1;
     int fd = race->sockets[i];
-    int socket_error = 0;
-    socklen_t size = sizeof socket_error;
 
     race->sockets[i] = -1;
     race->n_connecting--;
     assert(race->n_connecting >= 0);
 
-    if (getsockopt(fd, SOL_SOCKET, SO_ERROR, &socket_error, &size) != 0) socket_error = errno;
-    if (socket_error) {
-        race->last_errno = socket_error;
-        close(fd);
+    if (!socket_finish_connect(fd)) {
+        race->last_errno = errno;
+        socket_close(fd);
         return start_next_attempt(race, error);
     }
 
-    setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &enable, sizeof enable);
-    setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &enable, sizeof enable);
     race->connected_id = address_id(&race->addresses, i);
     postpone_other_attempts(race);
     *ret_fd = fd;
@@ -156,12 +147,8 @@ enum op_result tcp_race_start(struct resolver *resolver, const char *host, int p
 void tcp_race_wait_set(const struct tcp_race *race, struct wait_set *set) {
     if (race->resolution.own) resolution_wait_set(&race->resolution, set);
     for (int i = 0; i < race->n_started; i++)
-        if (race->sockets[i] >= 0) wait_set_add(set, race->sockets[i], POLLOUT);
+        if (race->sockets[i] >= 0) wait_set_add(set, race->sockets[i], POLLER_WRITE);
     wait_set_wake_at(set, race->next_attempt_ns);
-}
-
-static bool is_writable(int fd) {
-    return poll(&(struct pollfd){.fd = fd, .events = POLLOUT}, 1, 0) == 1;
 }
 
 enum op_result tcp_race_continue(struct tcp_race *race, int *ret_fd, pawl_error *error) {
@@ -170,7 +157,7 @@ enum op_result tcp_race_continue(struct tcp_race *race, int *ret_fd, pawl_error 
         result = finish_lookup(race, error);
 
     for (int i = 0; i < race->n_started && result == OP_REJECTED; i++)
-        if (race->sockets[i] >= 0 && is_writable(race->sockets[i]))
+        if (race->sockets[i] >= 0 && poller_is_ready(race->sockets[i], POLLER_WRITE))
             result = finish_attempt(race, i, ret_fd, error);
 
     if (result == OP_REJECTED && clock_now_ns() >= race->next_attempt_ns)
@@ -190,7 +177,7 @@ void tcp_race_free(struct tcp_race *race) {
     if (!race) return;
 
     for (int i = 0; i < race->n_started; i++)
-        if (race->sockets[i] >= 0) close(race->sockets[i]);
+        if (race->sockets[i] >= 0) socket_close(race->sockets[i]);
     resolution_end(&race->resolution);
     free(race);
 }

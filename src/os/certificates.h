@@ -4,6 +4,7 @@
  * with pawl runs on distributions that keep their certificates elsewhere. */
 #ifndef PAWL_OS_CERTIFICATES_H
 #define PAWL_OS_CERTIFICATES_H
+#include <stdbool.h>
 
 /* Returns the path of a PEM bundle: SSL_CERT_FILE, or else the distribution's. Returns NULL if only
  * SSL_CERT_DIR is set, or if the system has no bundle. */
@@ -12,6 +13,8 @@ const char *certificates_system_bundle(void);
 /* Returns SSL_CERT_DIR, or NULL if it is unset or empty. */
 const char *certificates_system_directory(void);
 
-/* Returns $HOME, where a client library may look for the user's authorities, or NULL. */
-const char *certificates_home(void);
+/* Returns true only if the user's settings certainly have no file `path`. For
+ * "postgresql/root.crt", that is ~/.postgresql/root.crt. With `reads_home`, $HOME takes precedence
+ * over passwd. */
+bool certificates_user_lacks(const char *path, bool reads_home);
 #endif

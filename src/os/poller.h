@@ -1,5 +1,5 @@
-/* Descriptors for poll(2): wakeups, timers and sets of these. All are close-on-exec. The open
- * functions return -1 and set errno on failure.
+/* Waits for sockets, and for wakeups, timers and sets of these. No other descriptor can be polled
+ * on every system. All are close-on-exec. The open functions return -1 and set errno on failure.
  *
  * In the portable layer, a descriptor is only the visible part of such an object. Never read, move
  * or close it except through these functions. The library and each module have their own copy of
@@ -7,7 +7,35 @@
 #ifndef PAWL_OS_POLLER_H
 #define PAWL_OS_POLLER_H
 #include <stdbool.h>
+#include <stddef.h>
 #include <stdint.h>
+
+/* Each event is one bit, so a result can be compared with ==. The last three are always reported.
+ */
+enum {
+    POLLER_READ = 0x01,
+    POLLER_WRITE = 0x04,
+    POLLER_ERROR = 0x08,
+    POLLER_HANGUP = 0x10,
+    POLLER_INVALID = 0x20,
+};
+
+struct poll_entry {
+    int fd; /* a negative one is ignored */
+    short events;
+    short revents;
+};
+
+/* Like poll(2). Returns the number of entries that are ready, or -1 and sets errno. */
+int poller_wait(struct poll_entry *entries, size_t n, int timeout_ms);
+
+/* Returns whether `fd` has one of the events or an error, without waiting. */
+static inline bool poller_is_ready(int fd, short events) {
+    return poller_wait(&(struct poll_entry){.fd = fd, .events = events}, 1, 0) > 0;
+}
+
+/* Returns whether `fd` is open, and of a kind that this system can poll. */
+bool poller_accepts(int fd);
 
 /* Closes *fd unless it is -1, and sets it to -1. Accepts any descriptor. Safe in a forked child. */
 void poller_close(int *fd);

@@ -394,7 +394,7 @@ enum conn_status etcd_flush(struct backend_conn *conn, pawl_error *error) {
 
 void etcd_wait_set(struct backend_conn *conn, struct wait_set *set) {
     set->fds[set->n_fds++] =
-        (struct pollfd){.fd = http2_fd(conn->http), .events = http2_poll_events(conn->http)};
+        (struct poll_entry){.fd = http2_fd(conn->http), .events = http2_poll_events(conn->http)};
     if (conn->notifier) {
         etcd_notify_wait_set(conn, set);
         return;

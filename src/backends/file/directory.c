@@ -3,8 +3,8 @@
 #include "backends/file/directory.h"
 #include "backends/file/token.h"
 #include "os/compat.h"
-#include "os/fd.h"
 #include "os/mount.h"
+#include "os/posix/fd.h"
 #include <assert.h>
 #include <dirent.h>
 #include <errno.h>

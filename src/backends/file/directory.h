@@ -12,7 +12,7 @@
 #define PAWL_BACKENDS_FILE_DIRECTORY_H
 #include "backends/file/name.h"
 #include "base/error.h"
-#include "os/fs.h"
+#include "os/posix/fs.h"
 #include <stdbool.h>
 #include <sys/stat.h>
 #include <sys/types.h>

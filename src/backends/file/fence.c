@@ -3,7 +3,8 @@
 #include "base/metrics.h"
 #include "base/redact.h"
 #include "os/clock.h"
-#include "os/fd.h"
+#include "os/posix/fd.h"
+#include <dirent.h>
 #include <errno.h>
 #include <inttypes.h>
 #include <stdio.h>
@@ -326,6 +327,10 @@ static int add_file(struct fence_store *store, struct fence_file *file, struct f
     return PAWL_OK;
 }
 
+static void close_listing(void *listing) {
+    closedir(listing);
+}
+
 static int list(struct fence_store *store, struct fence_page *page) {
     AUTO_DIRECTORY fences = {.fd = -1};
     int code = open_store(store, false, &fences);
@@ -337,6 +342,7 @@ static int list(struct fence_store *store, struct fence_page *page) {
     if (page->lock) return add_file(store, &file, page);
     if (!page->listing && !(page->listing = opendir(fences.path)))
         return directory_errno(NULL, fences.path, "list", &store->error);
+    page->close_listing = close_listing;
 
     while (!code && page->n < FENCE_PAGE_SIZE) {
         errno = 0;

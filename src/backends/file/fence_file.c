@@ -4,7 +4,7 @@
 #include "base/map.h"
 #include "base/token.h"
 #include "os/clock.h"
-#include "os/fd.h"
+#include "os/posix/fd.h"
 #include <errno.h>
 #include <inttypes.h>
 #include <stdio.h>

@@ -27,7 +27,7 @@
 #ifndef PAWL_BACKENDS_FILE_FENCE_FILE_H
 #define PAWL_BACKENDS_FILE_FENCE_FILE_H
 #include "fence/fence.h"
-#include "os/fs.h"
+#include "os/posix/fs.h"
 
 enum { FENCE_FILE_SECTOR = 512, FENCE_FILE_SIZE = FENCE_FILE_SECTOR + FENCE_NAME_MAX + 2 };
 

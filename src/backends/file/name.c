@@ -1,7 +1,7 @@
 #include "backends/file/name.h"
 #include "base/percent.h"
 #include "base/sha256.h"
-#include "os/fs.h"
+#include "os/posix/fs.h"
 #include "os/random.h"
 #include <stdio.h>
 #include <string.h>

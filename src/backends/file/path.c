@@ -2,7 +2,7 @@
 #include "backends/file/token.h"
 #include "base/redact.h"
 #include "os/clock.h"
-#include "os/fd.h"
+#include "os/posix/fd.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <unistd.h>

@@ -10,7 +10,7 @@
 #include "backends/file/fence.h"
 #include "base/redact.h"
 #include "os/clock.h"
-#include "os/fd.h"
+#include "os/posix/fd.h"
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>

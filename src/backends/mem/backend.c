@@ -4,13 +4,13 @@
 #include "base/list.h"
 #include "os/clock.h"
 #include "os/poller.h"
+#include "os/process.h"
 #include <assert.h>
 #include <errno.h>
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
 int64_t (*mem_clock)(void) = clock_now_ns;
 
@@ -42,7 +42,7 @@ static void after_fork_in_child(void) {
 }
 
 static void register_fork_handler(void) {
-    pthread_atfork(NULL, NULL, after_fork_in_child);
+    process_on_fork(NULL, NULL, after_fork_in_child);
 }
 
 struct store *service_find(const char *name) {
@@ -176,7 +176,8 @@ static enum op_result mem_subscribe(struct backend *backend, struct waker *waker
 
 static void mem_wait_set(struct backend_conn *conn, struct wait_set *set) {
     if (conn->waker)
-        set->fds[set->n_fds++] = (struct pollfd){.fd = conn->backend->wake_fd, .events = POLLIN};
+        set->fds[set->n_fds++] =
+            (struct poll_entry){.fd = conn->backend->wake_fd, .events = POLLER_READ};
 }
 
 static enum conn_status mem_process(struct backend_conn *conn, const struct wait_set *ready,
@@ -326,8 +327,8 @@ static enum op_result mem_tokens(struct backend_conn *conn, bool advance, uint64
     int64_t now_us = clock_wall_us();
     if (advance) token_advance(state, now_us, to);
     *ret = (struct token_info){.since = state->since, .last = state->last, .clock_us = now_us};
-    snprintf(ret->stored_id, sizeof ret->stored_id, "process %d", (int)getpid());
-    snprintf(ret->server_id, sizeof ret->server_id, "process %d", (int)getpid());
+    snprintf(ret->stored_id, sizeof ret->stored_id, "process %d", (int)process_id());
+    snprintf(ret->server_id, sizeof ret->server_id, "process %d", (int)process_id());
     return OP_OK;
 }
 

@@ -1,11 +1,10 @@
 #include "backends/postgresql/cancel.h"
 #include "os/poller.h"
+#include "os/process.h"
 #include "os/thread.h"
-#include <poll.h>
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <stdlib.h>
-#include <unistd.h>
 
 struct pg_cancel {
     atomic_int refcount;
@@ -40,7 +39,7 @@ struct pg_cancel *pg_cancel_start(PGconn *conn) {
         .refcount = 2, /* the caller and the thread */
         .done_fd = poller_open_wakeup(),
         .handle = PQgetCancel(conn),
-        .pid = getpid(),
+        .pid = process_id(),
     };
     if (cancel->handle && cancel->done_fd >= 0 &&
         thread_start(&cancel->thread, cancel_in_thread, cancel))
@@ -56,17 +55,16 @@ int pg_cancel_fd(const struct pg_cancel *cancel) {
 }
 
 bool pg_cancel_is_done(const struct pg_cancel *cancel) {
-    struct pollfd pollfd = {.fd = cancel->done_fd, .events = POLLIN};
-    return poll(&pollfd, 1, 0) > 0;
+    return poller_is_ready(cancel->done_fd, POLLER_READ);
 }
 
 void pg_cancel_free(struct pg_cancel *cancel) {
     if (!cancel) return;
 
-    if (cancel->pid != getpid())
+    if (cancel->pid != process_id())
         atomic_store(&cancel->refcount, 1);
     else if (pg_cancel_is_done(cancel))
-        pthread_join(cancel->thread, NULL);
+        thread_join(cancel->thread);
     else
         pthread_detach(cancel->thread);
     unref(cancel);

@@ -376,7 +376,7 @@ static void run_handlers(struct backend_conn *conn) {
 enum conn_status pg_pipeline_flush(struct backend_conn *conn, pawl_error *error) {
     check_cancel_progress(conn);
 
-    /* libpq also reads while it sends, if the socket is full. poll(2) would not report those
+    /* libpq also reads while it sends, if the socket is full. poller_wait would not report those
      * replies, so collect them here. */
     do {
         run_handlers(conn);
@@ -403,12 +403,12 @@ bool pg_pipeline_is_idle(const struct backend_conn *conn) {
 
 void pg_pipeline_wait_set(struct backend_conn *conn, struct wait_set *set) {
     const struct pg_pipeline *pipeline = &conn->pipeline;
-    short events = pipeline->output_pending ? POLLIN | POLLOUT : POLLIN;
-    set->fds[set->n_fds++] = (struct pollfd){.fd = PQsocket(conn->pq), .events = events};
+    short events = pipeline->output_pending ? POLLER_READ | POLLER_WRITE : POLLER_READ;
+    set->fds[set->n_fds++] = (struct poll_entry){.fd = PQsocket(conn->pq), .events = events};
     set->wake_at_ns = pg_is_broken(conn) ? 0 : next_cancel_time(conn);
     if (!pipeline->cancel || pg_pipeline_is_idle(conn)) return;
 
     int cancel_fd = pg_cancel_fd(pipeline->cancel);
-    set->fds[set->n_fds++] = (struct pollfd){.fd = cancel_fd, .events = POLLIN};
+    set->fds[set->n_fds++] = (struct poll_entry){.fd = cancel_fd, .events = POLLER_READ};
     if (pipeline->resume_ns) set->wake_at_ns = min_i64(set->wake_at_ns, pipeline->resume_ns);
 }

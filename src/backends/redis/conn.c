@@ -80,7 +80,7 @@ static bool awaits_sentinel(const struct backend_conn *conn) {
 void redis_wait_set(struct backend_conn *conn, struct wait_set *set) {
     if (conn->subscriber) {
         resp_subscriber_wait_set(conn->subscriber, set);
-        wait_set_add(set, conn->backend->topology.changed_fd, POLLIN);
+        wait_set_add(set, conn->backend->topology.changed_fd, POLLER_READ);
         return;
     }
 
@@ -112,7 +112,7 @@ static void process_sentinel(struct backend_conn *conn, const struct wait_set *r
 static enum conn_status process_subscription(struct backend_conn *conn,
                                              const struct wait_set *ready, pawl_error *error) {
     struct redis_topology *topology = &conn->backend->topology;
-    const struct pollfd *changed = ready ? wait_set_find(ready, topology->changed_fd) : NULL;
+    const struct poll_entry *changed = ready ? wait_set_find(ready, topology->changed_fd) : NULL;
     if (!changed || changed->revents) poller_drain(topology->changed_fd);
     if (topology->primaries == conn->subscribed_primaries)
         return resp_subscriber_process(conn->subscriber, ready, error);

@@ -9,7 +9,6 @@
 #include <assert.h>
 #include <stdio.h>
 #include <string.h>
-#include <sys/param.h>
 
 #define POLL_MS 75     /* The retry interval of a waiter that cannot expect a notification. */
 #define STAGGER_MS 100 /* Each waiter retries this much later than the one before it. */
@@ -129,8 +128,8 @@ static int64_t retry_delay_ms(int64_t remaining_ms, int64_t position, bool forei
     bool must_poll = position < 0 || (position == 0 && foreign_holder);
     if (must_poll) return remaining_ms < POLL_MS ? remaining_ms + EXPIRY_MARGIN_MS : POLL_MS;
 
-    return MIN(remaining_ms, MAX_RETRY_MS) + EXPIRY_MARGIN_MS +
-           MIN(position, MAX_STAGGERED_WAITERS) * STAGGER_MS;
+    return min_i64(remaining_ms, MAX_RETRY_MS) + EXPIRY_MARGIN_MS +
+           min_i64(position, MAX_STAGGERED_WAITERS) * STAGGER_MS;
 }
 
 static enum op_result parse_busy_reply(const struct redis_result *result, struct call *call) {

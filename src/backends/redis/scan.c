@@ -1,8 +1,8 @@
 /* Scans the slots of a semaphore, with as few scripts as the placement of the keys allows. */
 #include "backends/redis/keys.h"
 #include "backends/redis/request.h"
+#include "os/clock.h"
 #include <stdlib.h>
-#include <sys/param.h>
 
 #define KEYS_PER_SCRIPT 72 /* a script blocks the server while it runs */
 
@@ -72,5 +72,5 @@ void redis_scan(struct backend_conn *conn, struct call *call) {
 
     state->n_pending = (n + step - 1) / step;
     for (int first = 0; first < n; first += step)
-        submit_range(conn, call, first, MIN(step, n - first));
+        submit_range(conn, call, first, (int)min_i64(step, n - first));
 }

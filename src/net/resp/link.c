@@ -9,8 +9,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/socket.h>
-#include <sys/un.h>
 
 #define INITIAL_CAPACITY 8
 
@@ -35,10 +33,7 @@ static void stop_race(struct resp_link *link) {
 void resp_link_close(struct resp_link *link, enum close_mode mode) {
     if (link->state == LINK_CLOSED) return;
 
-    if (mode == CLOSE_ABORT && link->resp.fd >= 0) {
-        struct linger discard = {.l_onoff = 1};
-        setsockopt(link->resp.fd, SOL_SOCKET, SO_LINGER, &discard, sizeof discard);
-    }
+    if (mode == CLOSE_ABORT && link->resp.fd >= 0) socket_abort_on_close(link->resp.fd);
 
     /* A forked child leaks the TLS state. Freeing it could deadlock, because a thread of the parent
      * may have held one of OpenSSL's locks during the fork. */
@@ -96,18 +91,15 @@ static void start_handshake(struct resp_link *link) {
 }
 
 static bool connect_unix(struct resp_link *link, const char *path) {
-    struct sockaddr_un address = {.sun_family = AF_UNIX};
-    if (strlen(path) >= sizeof address.sun_path) {
+    if (strlen(path) > socket_max_path()) {
         error_set(&link->error, PAWL_EINVALID, path,
                   "cannot connect to %s: the socket path is too long (the limit is %zu bytes)",
-                  path, sizeof address.sun_path - 1);
+                  path, socket_max_path());
         return fail(link);
     }
 
-    memcpy(address.sun_path, path, strlen(path) + 1);
-    int fd = socket_open(AF_UNIX);
-    link->resp.fd = fd;
-    if (fd < 0 || connect(fd, (const struct sockaddr *)&address, sizeof address)) {
+    link->resp.fd = socket_connect_path(path);
+    if (link->resp.fd < 0) {
         error_errno(&link->error, errno == EACCES ? PAWL_EDENIED : PAWL_EUNREACHABLE, path,
                     "cannot connect to %s", path);
         return fail(link);
@@ -370,7 +362,8 @@ void resp_link_wait_set(const struct resp_link *link, struct wait_set *set) {
     else if (link->state == LINK_TLS_HANDSHAKE)
         wait_set_add(set, link->resp.fd, (short)link->resp.events);
     else if (link->state != LINK_CONNECTING)
-        wait_set_add(set, link->resp.fd, sendable_bytes(link) ? POLLIN | POLLOUT : POLLIN);
+        wait_set_add(set, link->resp.fd,
+                     sendable_bytes(link) ? POLLER_READ | POLLER_WRITE : POLLER_READ);
 }
 
 bool resp_link_is_busy(const struct resp_link *link) {
@@ -381,7 +374,7 @@ bool resp_link_process_ready(struct resp_link *link, const struct wait_set *read
     if (link->state == LINK_CLOSED) return false;
     if (!ready || link->race) return resp_link_process(link);
 
-    const struct pollfd *entry = wait_set_find(ready, link->resp.fd);
+    const struct poll_entry *entry = wait_set_find(ready, link->resp.fd);
     bool may_be_ready = entry ? entry->revents != 0 : resp_link_is_busy(link);
     return !may_be_ready || resp_link_process(link);
 }

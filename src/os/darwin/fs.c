@@ -1,4 +1,4 @@
-#include "os/fs.h"
+#include "os/posix/fs.h"
 #include <copyfile.h>
 #include <errno.h>
 #include <fcntl.h>

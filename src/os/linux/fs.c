@@ -1,5 +1,5 @@
 /* statx is optional, because seccomp profiles that are older than Linux 4.11 deny it. */
-#include "os/fs.h"
+#include "os/posix/fs.h"
 #include "os/linux/syscalls.h"
 #include <errno.h>
 #include <fcntl.h>

@@ -1,6 +1,6 @@
 #include "os/poller.h"
 #include "os/clock.h"
-#include "os/fd.h"
+#include "os/posix/fd.h"
 #include <poll.h>
 #include <sys/epoll.h>
 #include <sys/eventfd.h>

@@ -1,5 +1,5 @@
 #include "os/process.h"
-#include "os/layer.h"
+#include "os/posix/layer.h"
 #include <errno.h>
 #include <sys/mman.h>
 

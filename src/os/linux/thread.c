@@ -1,6 +1,6 @@
 #include "os/thread.h"
 #include "os/clock.h"
-#include "os/layer.h"
+#include "os/posix/layer.h"
 #include <dlfcn.h>
 #include <errno.h>
 #include <limits.h>

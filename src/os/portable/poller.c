@@ -12,7 +12,7 @@
  * table, so it never reads or writes an inherited pipe, and closes it like any other descriptor. */
 #include "os/poller.h"
 #include "os/clock.h"
-#include "os/fd.h"
+#include "os/posix/fd.h"
 #include "os/thread.h"
 #include <assert.h>
 #include <errno.h>

@@ -1,5 +1,5 @@
 #include "os/socket.h"
-#include "os/fd.h"
+#include "os/posix/fd.h"
 #include <poll.h>
 #include <sys/socket.h>
 

@@ -7,7 +7,7 @@
 #include "os/thread.h"
 #include "base/list.h"
 #include "os/clock.h"
-#include "os/layer.h"
+#include "os/posix/layer.h"
 #include <errno.h>
 #include <limits.h>
 #include <poll.h>

@@ -277,7 +277,7 @@ static void settle(void) {
     while (blocks && n_pending > 0 && next == CONN_OK) {
         struct wait_set set = WAIT_SET_INIT;
         ops->conn->wait_set(conn, &set);
-        if (poll(set.fds, 1, 60000) != 1) abort();
+        if (poller_wait(set.fds, 1, 60000) != 1) abort();
         next = ops->conn->process(conn, NULL, &error);
         report_results(false);
     }

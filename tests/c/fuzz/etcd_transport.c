@@ -54,7 +54,7 @@ enum op_result http2_flush(struct http2 *http, pawl_error *error) {
 
 short http2_poll_events(const struct http2 *http) {
     (void)http;
-    return POLLIN;
+    return POLLER_READ;
 }
 
 void http2_shut_down(struct http2 *http) {

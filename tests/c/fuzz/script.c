@@ -148,7 +148,7 @@ static void wait_in_session(struct lock *lock) {
     struct call call;
     int n = 0;
     do {
-        if (n > 0) clock_wait_fd(call.busy.wake_fd, POLLIN, deadline.at_ns, -1);
+        if (n > 0) clock_wait_fd(call.busy.wake_fd, POLLER_READ, deadline.at_ns, -1);
         call = (struct call){.request = &lock->request, .grant = &lock->grant, .queue = true};
         blocking_pipeline(ops, &conn, ops->lock->acquire, &call, 1, deadline);
     } while (lock->request.pinned_conn && n++ < MAX_RESUMES);

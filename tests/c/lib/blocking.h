@@ -32,12 +32,12 @@ static inline int blocking_step(const struct backend_ops *ops, struct backend_co
     struct wait_set set = WAIT_SET_INIT;
     ops->conn->wait_set(conn, &set);
 
-    struct pollfd fds[WAIT_SET_MAX_FDS + 1];
+    struct poll_entry fds[WAIT_SET_MAX_FDS + 1];
     for (int i = 0; i < set.n_fds; i++)
-        fds[i] = (struct pollfd){.fd = set.fds[i].fd, .events = set.fds[i].events};
-    fds[set.n_fds] = (struct pollfd){.fd = deadline.cancel_fd, .events = POLLIN};
-    poll(fds, (nfds_t)set.n_fds + 1,
-         clock_poll_ms(clock_now_ns(), min_i64(deadline.at_ns, set.wake_at_ns)));
+        fds[i] = (struct poll_entry){.fd = set.fds[i].fd, .events = set.fds[i].events};
+    fds[set.n_fds] = (struct poll_entry){.fd = deadline.cancel_fd, .events = POLLER_READ};
+    poller_wait(fds, (size_t)set.n_fds + 1,
+                clock_poll_ms(clock_now_ns(), min_i64(deadline.at_ns, set.wake_at_ns)));
     for (int i = 0; i < set.n_fds; i++)
         set.fds[i].revents = fds[i].revents;
 

@@ -555,10 +555,10 @@ static enum op_result handshake(struct fault *fault, struct deadline deadline, p
     if (fault->options.trace)
         fault->options.trace(kind ? "connecting, with a fault" : "connecting", fault->options.data);
 
-    struct pollfd cancel = {.fd = deadline.cancel_fd, .events = POLLIN};
+    struct poll_entry cancel = {.fd = deadline.cancel_fd, .events = POLLER_READ};
     int64_t until_ns = min_i64(done_ns, deadline.at_ns);
     for (int64_t now; (now = clock_now_ns()) < until_ns && !cancel.revents;)
-        poll(&cancel, 1, clock_poll_ms(now, until_ns));
+        poller_wait(&cancel, 1, clock_poll_ms(now, until_ns));
 
     if (cancel.revents)
         error_set(error, PAWL_ECANCELLED, "fault", "cannot connect: cancelled");
@@ -691,7 +691,7 @@ static void fault_wait_set(struct backend_conn *conn, struct wait_set *set) {
     }
 
     enter_conn(conn);
-    set->fds[set->n_fds++] = (struct pollfd){.fd = conn->fd, .events = POLLIN};
+    set->fds[set->n_fds++] = (struct poll_entry){.fd = conn->fd, .events = POLLER_READ};
     if (!conn->fault->options.now_ns) set->wake_at_ns = move_messages(conn);
     leave_conn(conn);
 }

@@ -1,6 +1,6 @@
 /* With PAWL_TEST_MACOS_FILES set, a program that links this file imitates the file locks of macOS:
  * flock(2) locks every byte, and the file: backend is told so. */
-#include "os/fs.h"
+#include "os/posix/fs.h"
 #include <fcntl.h>
 #include <stdlib.h>
 #include <sys/file.h>

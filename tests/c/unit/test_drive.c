@@ -20,13 +20,13 @@ static bool step(void *data, const struct wait_set *ready, struct wait_set *next
     struct machine *machine = data;
     assert_int_equal(ready == NULL, machine->n_steps++ == 0);
     if (ready) {
-        const struct pollfd *entry = wait_set_find(ready, machine->fd);
+        const struct poll_entry *entry = wait_set_find(ready, machine->fd);
         machine->finished = !entry || entry->revents;
     }
 
     for (int i = 0; i < machine->n_idle_entries; i++)
         wait_set_add(next, -1, 0);
-    wait_set_add(next, machine->fd, POLLIN);
+    wait_set_add(next, machine->fd, POLLER_READ);
     return machine->finished;
 }
 

@@ -1,6 +1,6 @@
 /* Tests the conversion between lock names and file names. */
 #include "backends/file/name.h"
-#include "os/fs.h"
+#include "os/posix/fs.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

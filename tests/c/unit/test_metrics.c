@@ -7,6 +7,7 @@
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/wait.h>
@@ -22,12 +23,9 @@ static struct metrics *new_metrics(void) {
 }
 
 static char *format_counters(struct metrics *metrics) {
-    char *text = NULL;
-    size_t length;
-    FILE *file = open_memstream(&text, &length);
-    metrics_write(metrics, false, file);
-    fclose(file);
-    return text;
+    struct text out = {0};
+    metrics_write(metrics, false, &out);
+    return text_finish(&out);
 }
 
 static void test_class_is_the_name_prefix(void **state) {
@@ -228,11 +226,9 @@ static void test_decimal_separator_ignores_the_locale(void **state) {
     struct metrics *metrics = new_metrics();
     metrics_observe(&metrics_class(metrics, "n")->held, 1500);
     metrics_class(metrics, "n")->renewal_lag_us = 70;
-    char *text = NULL;
-    size_t length;
-    FILE *file = open_memstream(&text, &length);
-    metrics_write(metrics, true, file);
-    fclose(file);
+    struct text out = {0};
+    metrics_write(metrics, true, &out);
+    char *text = text_finish(&out);
     setlocale(LC_NUMERIC, "C");
     assert_non_null(strstr(text, "_bucket{class=\"n\",le=\"0.001\"} 0\n"));
     assert_non_null(strstr(text, "_bucket{class=\"n\",le=\"0.5\"} 1\n"));

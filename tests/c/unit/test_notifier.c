@@ -51,7 +51,8 @@ static void do_nothing(struct task *task) {
 }
 
 static void report_readable(int fd) {
-    notifier_read(&notifier, &(struct pollfd){.fd = fd, .events = POLLIN, .revents = POLLIN}, 1);
+    notifier_read(&notifier,
+                  &(struct poll_entry){.fd = fd, .events = POLLER_READ, .revents = POLLER_READ}, 1);
 }
 
 static int set_up(void **state) {
@@ -62,7 +63,7 @@ static int set_up(void **state) {
     static const struct service service = {.ops = &backend};
 
     channel = (struct wait_set){
-        .fds = {{.fd = CHANNEL_FD, .events = POLLIN}}, .n_fds = 1, .wake_at_ns = INT64_MAX};
+        .fds = {{.fd = CHANNEL_FD, .events = POLLER_READ}}, .n_fds = 1, .wake_at_ns = INT64_MAX};
     notify_at_ns = WAKE_NOW;
     read_result = CONN_OK;
     n_reads = n_disconnects = 0;
@@ -130,7 +131,7 @@ static void test_notification_replaces_a_delayed_one(void **state) {
 
 static void test_new_work_is_done_and_wakes_the_listener_if_the_set_changes(void **state) {
     (void)state;
-    struct pollfd fds[WAIT_SET_MAX_FDS];
+    struct poll_entry fds[WAIT_SET_MAX_FDS];
     struct caller caller = {.wakeup_fd = -1};
     notifier_caller_fds(&notifier, &caller, fds);
 
@@ -149,7 +150,7 @@ static void test_new_work_is_done_and_wakes_the_listener_if_the_set_changes(void
 
 static void test_worker_takes_over_when_the_listener_leaves(void **state) {
     (void)state;
-    struct pollfd fds[1 + WAIT_SET_MAX_FDS];
+    struct poll_entry fds[1 + WAIT_SET_MAX_FDS];
     struct caller callers[2] = {0};
     assert_int_equal(notifier_caller_fds(&notifier, &callers[0], fds), 1);
     assert_int_equal(fds[0].fd, CHANNEL_FD);

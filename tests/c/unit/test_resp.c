@@ -126,7 +126,7 @@ static int unsubscribe(void **state) {
 static enum conn_status process_subscriber(void) {
     struct wait_set set = WAIT_SET_INIT;
     resp_subscriber_wait_set(subscriber, &set);
-    assert_int_equal(poll(set.fds, (nfds_t)set.n_fds, 0), 1);
+    assert_int_equal(poller_wait(set.fds, (size_t)set.n_fds, 0), 1);
     return resp_subscriber_process(subscriber, &set, NULL);
 }
 

@@ -11,9 +11,8 @@ import sys
 
 EXCEPTIONS = {
     # (rule, file): why
-    ("clocks", "src/os/clock.c"): "implements the clock functions",
+    ("clocks", "src/os/posix/clock.c"): "implements the clock functions",
     ("clocks", "src/os/portable/thread.c"): "POSIX has no other wait for a semaphore",
-    ("library_side_effects", "src/os/fs.c"): "reads HOME for a user without a passwd entry",
     (
         "library_side_effects",
         "src/backends/file/token.c",
@@ -27,12 +26,8 @@ EXCEPTIONS = {
     ("headers_stand_alone", "src/backends/etcd/identity.h"): "includes a generated header",
     ("headers_stand_alone", "src/backends/etcd/token.h"): "includes a generated header",
     ("headers_stand_alone", "src/backends/etcd/txn.h"): "includes a generated header",
-    ("library_side_effects", "src/os/certificates.c"): "reads the variables of OpenSSL",
-    (
-        "library_side_effects",
-        "src/backends/kubernetes/api.c",
-    ): "reads the API server's address in a pod",
-    ("library_side_effects", "src/base/period.c"): "reads the variables of tzset",
+    ("library_side_effects", "src/os/posix/process.c"): "implements process_getenv",
+    ("library_side_effects", "src/os/posix/zone.c"): "reads the variables of tzset",
     ("portable_code", "bindings/common/exit.c"): "needs at_quick_exit, and cannot call src/os",
     (
         "no_sleeps_in_tests",
@@ -77,6 +72,31 @@ SYSTEM_SPECIFIC = (
     r"|close_range|fallocate|fdatasync|prctl|gettid|qsort_r|rawmemchr|basename|strerror_r|socket|pthread_create)\(",
 )
 
+# The headers that every system has. The library includes any other one only through src/os.
+COMMON_HEADERS = (
+    r"(assert|ctype|errno|inttypes|limits|std\w+|strings?|time|pthread|sys/types|jansson|libpq-fe|pawl)\.h"
+    r"|(hiredis|nghttp2|openssl|protobuf-c)/"
+)
+
+# What those headers, or the ones of src/os, declare on only some systems.
+POSIX_SPECIFIC = (
+    rf"#include <(?!{COMMON_HEADERS})\S+",
+    r'#include "os/(posix|linux|portable|windows)/',
+    r"\b(_WIN32|pollfd|POLL(IN|OUT|HUP|ERR)|MSG_[A-Z]+|SO_[A-Z]+|tm_gmtoff)\b",
+    r"(?<![\w.>*])(send|recv|connect|[gs]etsockopt|getpeername|getsockname|shutdown|poll|close|open"
+    r"|read|write|fcntl|fopen|open_memstream|getpid|gethostname|pthread_atfork|tzset|localtime_r)\(",
+)
+
+# These parts are written for POSIX. A port replaces or omits them.
+POSIX_PARTS = (
+    "src/os/",
+    "src/backends/file/",
+    "src/backends/mysql/library.c",
+    "src/backends/mysql/session.c",
+    "src/api/directory.c",
+    "src/api/loader_dlopen.c",
+)
+
 
 def files(root, directories, suffixes):
     for directory in directories:
@@ -119,7 +139,7 @@ def grep(root, rule, directories, pattern, why, suffixes=(".c", ".h")):
 
 
 def clocks(root):
-    """only src/os/clock.c reads a clock"""
+    """only the clock.c of src/os reads a clock"""
     yield from grep(
         root,
         "clocks",
@@ -144,6 +164,17 @@ def portable_code(root):
     )
     yield from (problem for problem in found if not problem.startswith("src/os/"))
 
+    for path in files(root, ("src",), (".c", ".h")):
+        if path.startswith(POSIX_PARTS):
+            continue
+        text = read(root, path)
+        for number, (line, code) in enumerate(
+            zip(text.splitlines(), code_only(text).splitlines(), strict=True), 1
+        ):
+            code = line if line.startswith("#include") else code
+            if match := re.search("|".join(POSIX_SPECIFIC), code):
+                yield f"{path}:{number}: {match[0]}: is not on every system; use or extend src/os"
+
     for path in files(root, ("src", "include"), (".c", ".h")):
         if not path.startswith("src/os/linux/") and '#include "os/linux/' in read(root, path):
             yield f"{path}: only src/os/linux may include its headers"
@@ -155,11 +186,10 @@ def library_side_effects(root):
         root,
         "library_side_effects",
         ("src", "include"),
-        r"(?<![\w.>])(printf|vprintf|fprintf(?!\(file,)|vfprintf|dprintf|puts"
-        r"|fputs(?!\([^;]*, file\))"
+        r"(?<![\w.>])(printf|vprintf|fprintf|vfprintf|dprintf|puts|fputs"
         r"|putchar|perror|getenv|secure_getenv|setenv|exit|_exit|abort|system|popen"
         r"|signal|sigaction|sleep|usleep|nanosleep|syslog)\s*\(",
-        "not allowed in the library; write only to a caller's `FILE *file`",
+        "not allowed in the library",
     )
 
 
@@ -503,6 +533,10 @@ VIOLATIONS = (  # rule, file, text
     (portable_code, "src/net/a.c", "#include <sys/epoll.h>\n"),
     (portable_code, "src/core/a.c", "    eventfd_write(fd, 1);\n"),
     (portable_code, "src/core/a.c", "#ifdef __APPLE__\n"),
+    (portable_code, "src/core/a.c", "#ifdef _WIN32\n"),
+    (portable_code, "src/core/a.c", "#include <unistd.h>\n"),
+    (portable_code, "src/api/a.c", '#include "os/posix/fs.h"\n'),
+    (portable_code, "src/net/a.c", "    n = send(fd, data, size, 0);\n"),
     (portable_code, "bindings/common/a.c", "    pthread_setname_np(thread, name);\n"),
     (portable_code, "src/os/portable/a.c", '#include "os/linux/syscalls.h"\n'),
     (portable_code, "include/a.h", "int timerfd_create(int, int);\n"),
@@ -549,7 +583,7 @@ CLEAN_TREE = {
     "src/ok.c": '/* time(NULL), getenv("x") */\nint f(void) {\n'
     '    log->printf("time(NULL)");\n    uptime(0);\n'
     '    snprintf(a, b, "printf()");\n}\n',
-    "src/os/clock.c": "    clock_gettime(CLOCK_REALTIME, &t);\n"
+    "src/os/posix/clock.c": "    clock_gettime(CLOCK_REALTIME, &t);\n"
     "    timerfd_settime(fd, 0, &t, NULL);\n",
     "src/api/doctor.c": '    report(doctor, "E01", PAWL_CHECK_OK, "version", seen, "", "");\n',
     "tests/meson.build": "files('cli/doctor.bats')\ntest('ok', bats, args: files('ok.bats'))\n"

@@ -12,7 +12,6 @@
 #include <fcntl.h>
 #include <netinet/in.h>
 #include <nghttp2/nghttp2.h>
-#include <poll.h>
 #include <pthread.h>
 #include <setjmp.h>
 #include <stdarg.h>
@@ -447,8 +446,8 @@ static void test_idle_watch_stream_stays_open(void **state) {
     while (clock_now_ns() < end) {
         struct wait_set set = WAIT_SET_INIT;
         etcd_wait_set(conn, &set);
-        poll(set.fds, (nfds_t)set.n_fds,
-             clock_poll_ms(clock_now_ns(), min_i64(end, set.wake_at_ns)));
+        poller_wait(set.fds, (size_t)set.n_fds,
+                    clock_poll_ms(clock_now_ns(), min_i64(end, set.wake_at_ns)));
         process_subscription(conn);
     }
 
@@ -476,8 +475,8 @@ static void test_notifier_resumes_a_blocked_write(void **state) {
         char buffer[4096];
         struct wait_set set = WAIT_SET_INIT;
         etcd_wait_set(conn, &set);
-        struct pollfd fds[] = {{server, POLLIN, 0}, set.fds[0]};
-        assert_true(poll(fds, 2, 60000) > 0);
+        struct poll_entry fds[] = {{server, POLLER_READ, 0}, set.fds[0]};
+        assert_true(poller_wait(fds, 2, 60000) > 0);
         if (fds[0].revents) received += (size_t)recv(server, buffer, sizeof buffer, 0);
         if (fds[1].revents) process_subscription(conn);
     }

@@ -7,6 +7,7 @@
 #include <stdarg.h>
 #include <stddef.h>
 
+#include <unistd.h>
 #include <cmocka.h>
 
 #define MESSAGE_HEADER_SIZE 5
@@ -249,7 +250,7 @@ static void test_bandwidth_pings_add_no_packets(void **state) {
 
     for (int i = 0; i < 100; i++)
         assert_int_equal(send_request(http, 10, 5000, NULL, &error), OP_OK);
-    poll(NULL, 0, (int)(PING_ACK_DELAY_NS / NS_PER_MS) + 10);
+    poller_wait(NULL, 0, (int)(PING_ACK_DELAY_NS / NS_PER_MS) + 10);
     assert_int_equal(send_request(http, 10, 5000, NULL, &error), OP_OK);
 
     int64_t max_acks = (clock_now_ns() - started_ns) / PING_ACK_DELAY_NS;
@@ -268,7 +269,7 @@ static void test_liveness_ping_is_acknowledged_immediately(void **state) {
     /* Send the SETTINGS acknowledgement, and then let the connection become idle. */
     while (http2_run_io(http, &error) == OP_OK)
         continue;
-    poll(NULL, 0, (int)(PING_ACK_DELAY_NS / NS_PER_MS) + 10);
+    poller_wait(NULL, 0, (int)(PING_ACK_DELAY_NS / NS_PER_MS) + 10);
     static const uint8_t ping[] = {0,   0,   8,   6,   0,   0,   0,   0,  0,
                                    'p', 'i', 'n', 'g', 'p', 'i', 'n', 'g'};
     assert_int_equal(send(server.fd, ping, sizeof ping, 0), sizeof ping);

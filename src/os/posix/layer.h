@@ -1,6 +1,6 @@
-/* What the shared files of src/os need from linux/ or portable/. Private to src/os. */
-#ifndef PAWL_OS_LAYER_H
-#define PAWL_OS_LAYER_H
+/* What the files of posix/ need from linux/ or portable/. Private to src/os. */
+#ifndef PAWL_OS_POSIX_LAYER_H
+#define PAWL_OS_POSIX_LAYER_H
 #include <stddef.h>
 #include <sys/types.h>
 

@@ -1,4 +1,4 @@
-#include "os/fd.h"
+#include "os/posix/fd.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <unistd.h>

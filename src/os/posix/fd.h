@@ -1,6 +1,6 @@
 /* Helpers for descriptors of any kind. */
-#ifndef PAWL_OS_FD_H
-#define PAWL_OS_FD_H
+#ifndef PAWL_OS_POSIX_FD_H
+#define PAWL_OS_POSIX_FD_H
 
 /* Returns `fd`, or replaces it with a close-on-exec duplicate if it is 0, 1 or 2. A program that
  * started without these could otherwise write to it or replace it. Returns -1 and sets errno on
