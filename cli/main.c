@@ -3,8 +3,7 @@
 #include "cli/common/output.h"
 #include "cli/common/secrets.h"
 #include "cli/common/suggestion.h"
-#include "os/compat.h"
-#include <fcntl.h>
+#include "cli/common/system.h"
 #include <stdio.h>
 #include <string.h>
 #include <unistd.h>
@@ -100,16 +99,8 @@ static int cmd_help(int argc, char **argv) {
     return command->run(2, arguments);
 }
 
-/* Fills closed standard descriptors, so that no lock file or socket gets their numbers. Reads and
- * writes still fail, also through /dev/stdin or /dev/stdout, and child processes still see the
- * descriptors as closed. */
-static void reserve_standard_descriptors(void) {
-    for (int fd = STDIN_FILENO; fd <= STDERR_FILENO; fd++)
-        if (fcntl(fd, F_GETFD) < 0) open("/", COMPAT_O_PATH | O_CLOEXEC);
-}
-
 int main(int argc, char **argv) {
-    reserve_standard_descriptors();
+    system_prepare_streams();
     if (!secrets_hide(argc, argv)) return log_error(EXIT_FAILED, NULL, "out of memory");
     if (argc < 2) return log_error(EXIT_FAILED, NULL, "a subcommand is missing (try: pawl --help)");
 

@@ -1,6 +1,7 @@
 #include "cli/common/listing.h"
 #include "base/holder_info.h"
 #include "cli/common/lock_name.h"
+#include "cli/common/system.h"
 #include "os/clock.h"
 #include "pawl_private.h"
 #include <stdlib.h>
@@ -215,7 +216,7 @@ size_t listing_count_holders(const struct listing *lock) {
 }
 
 bool listing_is_complete(const char *url) {
-    return strcmp(backend_of_url(url), "file") != 0;
+    return strcmp(backend_of_url(url), "file") != 0 || !system_has_flock();
 }
 
 struct description listing_describe(const pawl_entry *entry, bool with_age) {

@@ -2,6 +2,7 @@
 #include "base/slot_set.h"
 #include <stdio.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 bool lock_name_is_file(const struct common_options *common, const char *name) {
@@ -31,7 +32,9 @@ struct lock_variables lock_name_variables(int index) {
 static bool has_existing_directory(const char *name) {
     char parent[PATH_MAX];
     struct stat status;
-    return strchr(name, '/') && fs_parent(name, parent, &status) && S_ISDIR(status.st_mode) &&
+    int length = (int)(fs_last_component(name) - name) - 1;
+    snprintf(parent, sizeof parent, "%.*s", length, name);
+    return length > 0 && stat(parent, &status) == 0 && S_ISDIR(status.st_mode) &&
            strcmp(parent, "/") != 0;
 }
 

@@ -2,7 +2,7 @@
 #ifndef PAWL_CLI_COMMON_LOCK_NAME_H
 #define PAWL_CLI_COMMON_LOCK_NAME_H
 #include "cli/common/options.h"
-#include "os/posix/fs.h"
+#include "os/fs.h"
 
 /* Returns whether NAME is a file to lock, as in flock(1). */
 bool lock_name_is_file(const struct common_options *common, const char *name);

@@ -3,10 +3,10 @@
 #include "base/password_pipe.h"
 #include "base/url.h"
 #include "cli/common/lock_name.h"
-#include <pwd.h>
+#include "cli/common/system.h"
+#include "os/process.h"
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
 const char *backend_of_url(const char *url) {
     return pawl_url_backend(url);
@@ -60,24 +60,17 @@ int release_ticket(pawl_client *client, const char *name, const char *ticket) {
 }
 
 void describe_process(pid_t pid, const char *command, char *ret, size_t size) {
-    char path[64];
     char name[64] = "a program";
-    char host[65] = "?";
+    char host[65], user[256];
+    if (command)
+        snprintf(name, sizeof name, "%s", fs_last_component(command));
+    else
+        system_process_name(pid, name, sizeof name);
 
-    snprintf(path, sizeof path, "/proc/%d/comm", (int)pid);
-    FILE *file = command ? NULL : fopen(path, "re");
-    if (file && !fgets(name, sizeof name, file)) strcpy(name, "a program");
-    if (file) fclose(file);
-    if (command) {
-        const char *slash = strrchr(command, '/');
-        snprintf(name, sizeof name, "%s", slash ? slash + 1 : command);
-    }
-
-    gethostname(host, sizeof host - 1);
-    const struct passwd *user = getpwuid(geteuid());
+    process_host_name(host, sizeof host);
+    process_user_name(user, sizeof user);
     name[strcspn(name, "\n")] = 0;
-    snprintf(ret, size, "%s (pid %d, %s%s%s)", name, (int)pid, user ? user->pw_name : "",
-             user ? "@" : "", host);
+    snprintf(ret, size, "%s (pid %d, %s%s%s)", name, (int)pid, user, *user ? "@" : "", host);
 }
 
 /* Entries live until the process exits, because a lock and its stores may name the same pipe. */

@@ -25,7 +25,7 @@ int open_client_with(const struct common_options *common, const pawl_options *op
 int release_ticket(pawl_client *client, const char *name, const char *ticket);
 
 /* Describes a local process of this user, as in "sh (pid 4790, ana@web1)". If `command` is NULL,
- * the name is read from /proc. */
+ * the system supplies the name. */
 void describe_process(pid_t pid, const char *command, char *ret, size_t size);
 
 /* Opens a directory, a URL or an @profile, without any I/O on the store. */

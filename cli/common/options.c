@@ -6,7 +6,7 @@
 #include "cli/common/open.h"
 #include "cli/common/secrets.h"
 #include "cli/common/suggestion.h"
-#include "os/posix/fs.h"
+#include "os/fs.h"
 #include <assert.h>
 #include <getopt.h>
 #include <inttypes.h>

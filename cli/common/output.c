@@ -1,13 +1,12 @@
 #include "cli/common/output.h"
 #include "base/utf8.h"
+#include "cli/common/system.h"
 #include "os/clock.h"
-#include "os/compat.h"
 #include <errno.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/ioctl.h>
 #include <unistd.h>
 
 enum { MESSAGE_SIZE = 2048, MIN_WRAP_COLUMNS = 40 };
@@ -76,9 +75,8 @@ static size_t count_columns(const char *text, size_t length) {
 }
 
 static size_t wrap_width(void) {
-    struct winsize window;
-    if (!isatty(STDOUT_FILENO) || ioctl(STDOUT_FILENO, TIOCGWINSZ, &window)) return SIZE_MAX;
-    return window.ws_col > MIN_WRAP_COLUMNS ? window.ws_col : SIZE_MAX;
+    size_t columns = system_terminal_columns();
+    return columns > MIN_WRAP_COLUMNS ? columns : SIZE_MAX;
 }
 
 void print_wrapped(const char *prefix, const char *text, const char *separator) {
@@ -199,7 +197,7 @@ bool flush_stdout(const char *name) {
     output_lost = true;
 
     /* Reset the stream, so that the next call does not log the same error. */
-    compat_fpurge(stdout);
+    system_discard_output();
     clearerr(stdout);
     return false;
 }

@@ -33,6 +33,12 @@ static bool save_and_overwrite(char *text, const char *redacted) {
     return true;
 }
 
+#ifdef _WIN32
+/* The command starts no program there, and other users cannot read its environment. */
+static bool hide_environment(void) {
+    return true;
+}
+#else
 static bool hide_environment(void) {
     char *url = getenv("PAWL_URL");
     if (!url || !*url || *url == '@') return true;
@@ -45,6 +51,16 @@ static bool hide_environment(void) {
     free(redacted);
     return ok;
 }
+
+void secrets_execvp(char **command) {
+    for (char **word = command; *word; word++)
+        *word = (char *)secrets_reveal(*word);
+
+    const char *url = getenv("PAWL_URL");
+    if (url && setenv("PAWL_URL", secrets_reveal(url), 1) != 0) return;
+    execvp(command[0], command);
+}
+#endif
 
 /* Returns the length of a leading "--option=", "-u" or "-nu". */
 static int option_length(const char *argument) {
@@ -90,13 +106,4 @@ const char *secrets_reveal(const char *text) {
 
 bool secrets_hidden_in(const char *text) {
     return secrets_reveal(text) != text;
-}
-
-void secrets_execvp(char **command) {
-    for (char **word = command; *word; word++)
-        *word = (char *)secrets_reveal(*word);
-
-    const char *url = getenv("PAWL_URL");
-    if (url && setenv("PAWL_URL", secrets_reveal(url), 1) != 0) return;
-    execvp(command[0], command);
 }

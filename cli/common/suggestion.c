@@ -3,9 +3,12 @@
 #include <stdint.h>
 #include <stdio.h>
 #include <string.h>
-#include <sys/param.h>
 
 enum { WORD_MAX = 31 };
+
+static size_t smaller(size_t a, size_t b) {
+    return a < b ? a : b;
+}
 
 /* Counts the insertions, deletions, substitutions and adjacent swaps between two words. */
 static size_t edit_distance(const char *from, const char *to) {
@@ -22,11 +25,11 @@ static size_t edit_distance(const char *from, const char *to) {
     for (size_t i = 1; i <= from_length; i++) {
         for (size_t j = 1; j <= to_length; j++) {
             size_t best = cost[i - 1][j - 1] + (from[i - 1] != to[j - 1]);
-            best = MIN(best, cost[i - 1][j] + 1);
-            best = MIN(best, cost[i][j - 1] + 1);
+            best = smaller(best, cost[i - 1][j] + 1);
+            best = smaller(best, cost[i][j - 1] + 1);
 
             bool swapped = i > 1 && j > 1 && from[i - 1] == to[j - 2] && from[i - 2] == to[j - 1];
-            if (swapped) best = MIN(best, cost[i - 2][j - 2] + 1);
+            if (swapped) best = smaller(best, cost[i - 2][j - 2] + 1);
             cost[i][j] = best;
         }
     }

@@ -22,6 +22,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 
 static char *canonical_file_url(const struct url *url) {
     char *dir = NULL, *canonical = NULL, real[PATH_MAX];

@@ -4,7 +4,6 @@
 #include "base/abi_struct.h"
 #include "base/export.h"
 #include "os/clock.h"
-#include "os/random.h"
 #include "pawl_private.h"
 #include <unistd.h>
 
@@ -75,10 +74,6 @@ static int seal(const char *directory, enum fence_intent intent, const pawl_gran
                       clock_after_ms(clock_now_ns(), request.options.wait_ms), ret, error);
     close(data.fd);
     return code;
-}
-
-PAWL_EXPORT int64_t pawl_new_seal_id(void) {
-    return random_between(1, (INT64_C(1) << 53) - 1); /* JavaScript represents these exactly */
 }
 
 PAWL_EXPORT int pawl_seal_directory(const char *directory, const pawl_grant *grant,

@@ -2,10 +2,11 @@
 #include "api/client.h"
 #include "api/queries.h"
 #include "api/registry.h"
-#include "backends/file/fence.h"
 #include "base/export.h"
 #include "base/url_alias.h"
+#include "fence/fence.h"
 #include "os/clock.h"
+#include "os/fs.h"
 #include "pawl_private.h"
 #include <stdlib.h>
 #include <string.h>
@@ -64,6 +65,7 @@ static int open_server(pawl_store *store, const char *text, pawl_error *error) {
 }
 
 PAWL_EXPORT bool pawl_store_is_url(const char *text) {
+    if (fs_has_drive(text)) return false;
     return text[strcspn(text, ":/")] == ':' || url_reject_foreign_form(text, NULL) != PAWL_OK;
 }
 

@@ -124,4 +124,7 @@ struct fence_ops {
     /* Optional. Implements pawl_store_set_access. */
     int (*set_access)(struct fence_store *, const char *role, bool allow);
 };
+
+/* The store of a directory, in backends/file. */
+extern const struct fence_ops directory_fence_ops;
 #endif

@@ -58,7 +58,7 @@ enum op_result resolution_result(struct resolution *resolution, struct address_l
          address = address->ai_next) {
         if (address->ai_addrlen > sizeof ret->address[0]) continue;
         memcpy(&ret->address[ret->n], address->ai_addr, address->ai_addrlen);
-        ret->length[ret->n++] = address->ai_addrlen;
+        ret->length[ret->n++] = (socklen_t)address->ai_addrlen;
     }
 
     return OP_OK;

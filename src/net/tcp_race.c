@@ -59,7 +59,7 @@ static enum op_result start_next_attempt(struct tcp_race *race, pawl_error *erro
 }
 
 static uint64_t address_id(const struct address_list *list, int i) {
-    return map_hash(&list->address[i], list->length[i]);
+    return map_hash(&list->address[i], (size_t)list->length[i]);
 }
 
 /* Sorts the addresses into a cycle by ID that ends with `last_id`. */

@@ -13,8 +13,12 @@ const char *certificates_system_bundle(void);
 /* Returns SSL_CERT_DIR, or NULL if it is unset or empty. */
 const char *certificates_system_directory(void);
 
+/* Returns the URI with which OpenSSL opens the system's store. Returns NULL if the system keeps its
+ * certificates in files, or if one of those variables is set. */
+const char *certificates_system_store(void);
+
 /* Returns true only if the user's settings certainly have no file `path`. For
- * "postgresql/root.crt", that is ~/.postgresql/root.crt. With `reads_home`, $HOME takes precedence
- * over passwd. */
+ * "postgresql/root.crt", that is ~/.postgresql/root.crt, or %APPDATA%\postgresql\root.crt on
+ * Windows. With `reads_home`, $HOME takes precedence over passwd. */
 bool certificates_user_lacks(const char *path, bool reads_home);
 #endif

@@ -9,6 +9,9 @@
 /* Whether a lock name starts with "/", "./" or "../". */
 bool fs_is_path(const char *name);
 
+/* Whether a path starts like C:\ or C:/ on a system with drives. */
+bool fs_has_drive(const char *path);
+
 /* Returns the part of `path` after its last slash. */
 const char *fs_last_component(const char *path);
 
@@ -19,6 +22,10 @@ int fs_default_lock_directory(char ret[PATH_MAX], pawl_error *error);
 /* Prefixes a relative path with the working directory. Does not access the path. Sets errno on
  * failure. */
 bool fs_absolute(const char *path, char ret[PATH_MAX]);
+
+/* Like realpath(3), but the last component, or the file that it links to, need not exist. Sets
+ * errno on failure. */
+bool fs_resolve(const char *path, char ret[PATH_MAX]);
 
 /* Sets errno if it returns false. */
 bool fs_is_readable(const char *path);

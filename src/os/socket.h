@@ -5,13 +5,18 @@
  * which are alike on all systems. */
 #ifndef PAWL_OS_SOCKET_H
 #define PAWL_OS_SOCKET_H
+#include <stdbool.h>
+#include <stdint.h>
+#include <sys/types.h>
+
+#ifdef _WIN32
+#include <ws2tcpip.h>
+#else
 #include <arpa/inet.h>
 #include <netdb.h>
 #include <netinet/in.h>
-#include <stdbool.h>
-#include <stdint.h>
 #include <sys/socket.h>
-#include <sys/types.h>
+#endif
 
 /* Prepares the process for getaddrinfo. Thread-safe, and may be repeated. */
 void socket_init(void);

@@ -7,9 +7,12 @@
 
 /* Starts a thread with all signals blocked. Returns false and sets errno on failure. */
 bool thread_start(pthread_t *ret, void *(*run)(void *), void *data);
+void thread_join(pthread_t thread);
+
+/* Only the file: backend of POSIX needs the next two. */
+
 /* Like thread_start, for threads that only make system calls and can number thousands. */
 bool thread_start_small(pthread_t *ret, void *(*run)(void *), void *data);
-void thread_join(pthread_t thread);
 
 /* Returns whether pthread_cancel can end a thread that is blocked in any system call. */
 bool thread_can_cancel(void);

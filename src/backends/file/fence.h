@@ -29,8 +29,6 @@ int fence_pass(const struct fence_directory *data, const struct fence *claim,
  * or lowered. */
 int fence_leave(struct pawl_passage *passage, pawl_error *error);
 
-extern const struct fence_ops directory_fence_ops;
-
 /* --- replace.c --- */
 
 /* These implement the functions pawl_draft_*. */

@@ -91,6 +91,12 @@ static void start_handshake(struct resp_link *link) {
 }
 
 static bool connect_unix(struct resp_link *link, const char *path) {
+    if (socket_max_path() == 0) {
+        error_set(&link->error, PAWL_EUNSUPPORTED, path,
+                  "cannot connect to %s: pawl has no Unix sockets on this system; use redis://HOST",
+                  path);
+        return fail(link);
+    }
     if (strlen(path) > socket_max_path()) {
         error_set(&link->error, PAWL_EINVALID, path,
                   "cannot connect to %s: the socket path is too long (the limit is %zu bytes)",

@@ -1,8 +1,8 @@
-/* Wakeups, timers and sets, each made of a pipe.
+/* Wakeups, timers and sets, each made of a channel (channel.h).
  *
- * The caller gets the read end. A table maps it to the write end and the state. The pipe contains
- * one byte while the object is readable, and is empty otherwise. A set counts its readable members,
- * so nothing has to poll them.
+ * The caller gets the read end. A table maps it to the write end and the state. The channel
+ * contains one byte while the object is readable, and is empty otherwise. A set counts its readable
+ * members, so nothing has to poll them.
  *
  * One thread fires all timers. It exists only while a timer is open, so a program that has closed
  * its clients can unload the library. It takes no mutex but that of the table, and therefore
@@ -12,15 +12,15 @@
  * table, so it never reads or writes an inherited pipe, and closes it like any other descriptor. */
 #include "os/poller.h"
 #include "os/clock.h"
-#include "os/posix/fd.h"
+#include "os/portable/channel.h"
+#include "os/process.h"
 #include "os/thread.h"
 #include <assert.h>
 #include <errno.h>
-#include <poll.h>
 #include <stdlib.h>
-#include <unistd.h>
 
-/* The timeout of poll(2) excludes suspended time. This bounds the delay of a timer after that. */
+/* The timeout of poller_wait excludes suspended time. This bounds the delay of a timer after that.
+ */
 #define MAX_SLEEP_MS 100
 
 enum kind { KIND_NONE, KIND_WAKEUP, KIND_TIMER, KIND_SET };
@@ -76,16 +76,12 @@ static bool reserve_object(int fd) {
 }
 
 static int open_object(enum kind kind) {
-    int ends[2];
-    if (pipe(ends) != 0) return -1;
-
-    int fd = fd_set_flags(fd_move_above_stdio(ends[0]));
-    int write_fd = fd_set_flags(fd_move_above_stdio(ends[1]));
-    if (fd < 0 || write_fd < 0 || !reserve_object(fd)) {
-        int errnum = errno;
-        if (fd >= 0) close(fd);
-        if (write_fd >= 0) close(write_fd);
-        errno = errnum;
+    int fd, write_fd;
+    if (!channel_open(&fd, &write_fd)) return -1;
+    if (!reserve_object(fd)) {
+        channel_close(fd);
+        channel_close(write_fd);
+        errno = ENOMEM;
         return -1;
     }
 
@@ -108,10 +104,10 @@ static void set_readable(int fd, bool readable) {
     if (object->readable == readable) return;
     object->readable = readable;
 
-    /* Neither call blocks or raises SIGPIPE, because the pipe has room and both ends are open. */
-    char byte = 0;
-    ssize_t n = readable ? write(object->write_fd, &byte, 1) : read(fd, &byte, 1);
-    (void)n;
+    if (readable)
+        channel_put(fd, object->write_fd);
+    else
+        channel_take(fd);
     count_member(object->set_fd, readable ? 1 : -1);
 }
 
@@ -121,8 +117,8 @@ static void close_object(int fd) {
     for (int member = 0; object->kind == KIND_SET && member < capacity; member++)
         if (objects[member].set_fd == fd) objects[member].set_fd = -1;
 
-    close(fd);
-    close(object->write_fd);
+    channel_close(fd);
+    channel_close(object->write_fd);
     *object = (struct object){.kind = KIND_NONE};
     if (--n_objects > 0) return;
 
@@ -158,8 +154,8 @@ static void *timer_thread_main(void *data) {
         set_readable(self->wakeup_fd, false);
         unlock_table();
 
-        struct pollfd wakeup = {.fd = self->wakeup_fd, .events = POLLIN};
-        if (poll(&wakeup, 1, clock_poll_ms(now, until_ns)) < 0) poll(NULL, 0, 1);
+        struct poll_entry wakeup = {.fd = self->wakeup_fd, .events = POLLER_READ};
+        if (poller_wait(&wakeup, 1, clock_poll_ms(now, until_ns)) < 0) clock_sleep_ms(1);
         lock_table();
     }
     unlock_table();
@@ -205,8 +201,8 @@ static void stop_timer_thread(void) {
 static void reset_in_child(void) {
     if (pthread_mutex_trylock(&mutex) == 0) {
         for (int fd = 0; fd < capacity; fd++)
-            if (objects[fd].kind != KIND_NONE) close(objects[fd].write_fd);
-        if (timer_thread) close(timer_thread->wakeup_fd);
+            if (objects[fd].kind != KIND_NONE) channel_close(objects[fd].write_fd);
+        if (timer_thread) channel_close(timer_thread->wakeup_fd);
         free(timer_thread);
         free(objects);
         unlock_table();
@@ -219,7 +215,7 @@ static void reset_in_child(void) {
 }
 
 __attribute__((constructor)) static void watch_forks(void) {
-    pthread_atfork(NULL, NULL, reset_in_child);
+    process_on_fork(NULL, NULL, reset_in_child);
 }
 
 /* --- the interface --- */
@@ -233,7 +229,7 @@ void poller_close(int *fd) {
     if (kind == KIND_TIMER && --n_timers == 0) stop_timer_thread();
     unlock_table();
 
-    if (kind == KIND_NONE) close(*fd);
+    if (kind == KIND_NONE) channel_close(*fd);
     *fd = -1;
 }
 

@@ -27,6 +27,10 @@ const char *certificates_system_directory(void) {
     return directory && *directory ? directory : NULL;
 }
 
+const char *certificates_system_store(void) {
+    return NULL;
+}
+
 const char *certificates_system_bundle(void) {
     static const char *const bundles[] = {
         "/etc/ssl/certs/ca-certificates.crt",                /* Debian, Alpine, Arch */

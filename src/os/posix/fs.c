@@ -13,6 +13,11 @@ enum { MAX_SYMLINKS = 40 };
 
 /* --- paths --- */
 
+bool fs_has_drive(const char *path) {
+    (void)path;
+    return false;
+}
+
 const char *fs_last_component(const char *path) {
     const char *slash = strrchr(path, '/');
     return slash ? slash + 1 : path;

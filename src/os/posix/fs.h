@@ -9,11 +9,7 @@
 #include <stdint.h>
 #include <sys/stat.h>
 
-/* The next two functions return false and set errno on failure. */
-
-/* Like realpath(3), but the last component, or the file that it links to, need not exist. */
-bool fs_resolve(const char *path, char ret[PATH_MAX]);
-/* Gets the name and status of the directory that contains `path`. */
+/* Gets the name and status of the directory that contains `path`. Sets errno on failure. */
 bool fs_parent(const char *path, char ret[PATH_MAX], struct stat *ret_status);
 
 /* Every user can create files in a public directory, such as /tmp. */
