@@ -21,7 +21,10 @@ full_packages=(chromium clang cmake doxygen fish galera-4 maven musl-tools prome
 fuzz_packages=("${build_packages[@]}" clang libclang-rt-dev libcmocka-dev libmariadb3 tzdata)
 release_packages=(bison bzip2 curl flex gcc make ninja-build perl pkg-config protobuf-c-compiler
     python3-venv)
+windows_packages=(wine wine64)
 release_test_packages=(bubblewrap git gpg gpg-agent llvm mmdebstrap)
+
+source_root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 
 say() { printf '%s\n' "$*" >&2; }
 
@@ -142,7 +145,7 @@ check_build_dependencies() {
 # $conda_root replaces build-conda. Returns 77 if micromamba is not installed, and 1 if the
 # installation fails.
 conda_packages() (
-    root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)/build-conda
+    root=$source_root/build-conda
     prefix=${conda_root:-$root}/$1
     shift
     mkdir -p "$root" && exec 9>"$root/lock" && flock 9 || exit 1

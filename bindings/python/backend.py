@@ -9,7 +9,7 @@ import sysconfig
 from importlib import import_module
 
 if sys.platform in ("win32", "cygwin"):
-    sys.exit("pawl does not run on Windows. Use WSL: https://learn.microsoft.com/windows/wsl/")
+    sys.exit("On Windows, pawl has only a wheel for 64-bit CPython on x86-64. Use that, or WSL.")
 if sys.implementation.name != "cpython" or sysconfig.get_config_var("Py_GIL_DISABLED"):
     sys.exit("pawl needs the standard build of CPython. It does not support free-threaded builds.")
 

@@ -11,6 +11,7 @@ module.exports = (name) => {
     if (name === 'aarch64-linux-musl') return require('../native/aarch64-linux-musl.node');
     if (name === 'x86_64-macos') return require('../native/x86_64-macos.node');
     if (name === 'aarch64-macos') return require('../native/aarch64-macos.node');
+    if (name === 'x86_64-windows-gnu') return require('../native/x86_64-windows-gnu.node');
     if (name === 'source') return require('../native/source.node');
   } catch (error) {
     if (error.code === 'ERR_DLOPEN_FAILED') throw error;

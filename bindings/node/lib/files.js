@@ -1,5 +1,6 @@
 // Fences the files of a directory.
 'use strict';
+const { isAbsolute } = require('node:path');
 const { fileURLToPath } = require('node:url');
 const { isUint8Array } = require('node:util').types;
 const { InvalidArgumentError, aboutLock } = require('./errors.js');
@@ -17,7 +18,7 @@ const BLOCK_SIZE = 256 * 1024;
 function absolute(path, description) {
   if (path instanceof URL) return fileURLToPath(path);
   validate.text(path, description);
-  return path === '' || path.startsWith('/') ? path : `${process.cwd()}/${path}`;
+  return path === '' || isAbsolute(path) ? path : `${process.cwd()}/${path}`;
 }
 
 // Each native call occupies a thread, so further calls wait here.

@@ -21,6 +21,7 @@ HOST_SYMBOL = r"_?Py\w+|napi_\w+|node_api_\w+|uv_\w+"
 C_LIBRARY = (
     r"lib(c|m|dl|pthread|rt|resolv)\.so(\.\d)?|libc\.musl-\w+\.so\.1|ld-linux-[\w-]+\.so\.\d"
 )
+WINDOWS_LIBRARY = r"(?i)(api-ms-win-[\w-]+|advapi32|bcrypt|crypt32|kernel32|python3|secur32|shell32|user32|ws2_32)\.dll"
 OLDEST_GLIBC = (2, 28)
 
 
@@ -120,10 +121,21 @@ def macho_problems(path, code):
     yield from unexpected("leaves undefined", from_host, HOST_SYMBOL)
 
 
+def pe_problems(path):
+    headers = output("llvm-readobj", "--file-headers", "--coff-imports", "--coff-exports", path)
+    for flag in "DYNAMIC_BASE", "HIGH_ENTROPY_VA", "NX_COMPAT":
+        if flag not in headers:
+            yield f"lacks {flag}"
+    yield from unexpected("needs", re.findall(r"Import {\s+Name: (\S+)", headers), WINDOWS_LIBRARY)
+    yield from unexpected("exports", re.findall(r"Export {[^}]*?Name: (\S+)", headers), OWN_SYMBOL)
+
+
 def problems(archive):
     files = dict(members(archive))
     binaries = {
-        name: code for name, code in files.items() if code[:4] in (b"\x7fELF", b"\xcf\xfa\xed\xfe")
+        name: code
+        for name, code in files.items()
+        if code.startswith((b"\x7fELF", b"\xcf\xfa\xed\xfe", b"MZ"))
     }
     if binaries or any(name.endswith(".a") for name in files):
         for required in ("LICENSE", "VERSIONS.txt", "openssl.txt"):
@@ -134,9 +146,12 @@ def problems(archive):
         with tempfile.NamedTemporaryFile() as file:
             file.write(code)
             file.flush()
-            found = (
-                elf_problems(file.name) if code[1:4] == b"ELF" else macho_problems(file.name, code)
-            )
+            if code.startswith(b"MZ"):
+                found = pe_problems(file.name)
+            elif code.startswith(b"\x7fELF"):
+                found = elf_problems(file.name)
+            else:
+                found = macho_problems(file.name, code)
             yield from (f"{name} {problem}" for problem in found)
 
 

@@ -21,10 +21,20 @@ def _undo_interpreter_startup() -> None:
                 os.putenv(*entry.split(b"=", 1))
 
 
+def _run_on_windows(command: Path) -> None:
+    """Windows cannot replace a process. The command gets Ctrl+C from the console itself."""
+    import subprocess  # would slow down the start elsewhere
+
+    signal.signal(signal.SIGINT, lambda *_: None)
+    sys.exit(subprocess.call([command.with_suffix(".exe"), *sys.argv[1:]]))
+
+
 def main() -> None:
     command = Path(__file__).with_name("bin") / "pawl"
-    _undo_interpreter_startup()
     try:
+        if sys.platform == "win32":
+            _run_on_windows(command)
+        _undo_interpreter_startup()
         os.execv(command, ["pawl", *sys.argv[1:]])
     except OSError as error:
         print(f"pawl: cannot run {command}: {error.strerror}; reinstall pawl-lock", file=sys.stderr)
