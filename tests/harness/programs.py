@@ -36,11 +36,12 @@ def run_tap(node, *command, **options):
     _judge(node, *run_program(*command, **options))
 
 
-def run_program(*command, env=None, servers=(), remote=None, cwd=BUILD):
+def run_program(*command, env=None, servers=(), remote=None, cwd=BUILD, over_tcp=False):
     """Run a program, and return its output and exit status.
 
     `servers` are specifications for start_for_program. The program can call the methods of the
-    object `remote`; see tests/c/lib/harness.h.
+    object `remote`; see tests/c/lib/harness.h. With `over_tcp`, it connects instead of inheriting
+    a descriptor, which Wine cannot pass on.
     """
     env = (
         os.environ
@@ -57,7 +58,12 @@ def run_program(*command, env=None, servers=(), remote=None, cwd=BUILD):
 
     ours, theirs = socket.socketpair()
     with ours, theirs, tempfile.TemporaryFile("w+", errors="replace") as output:
-        if remote:
+        if over_tcp:
+            listener = socket.create_server(("127.0.0.1", 0))
+            process.defer(listener.close)
+            listener.settimeout(TIMEOUT)
+            env["PAWL_HARNESS_PORT"] = str(listener.getsockname()[1])
+        elif remote:
             env["PAWL_HARNESS_FD"] = str(theirs.fileno())
         program = process.background(
             *command,
@@ -68,7 +74,8 @@ def run_program(*command, env=None, servers=(), remote=None, cwd=BUILD):
             pass_fds=[theirs.fileno()] if remote else [],
         )
         try:
-            _serve(program, ours, remote)
+            with listener.accept()[0] if over_tcp else ours as channel:
+                _serve(program, channel, remote)
         finally:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(program.pid, signal.SIGKILL)
@@ -88,7 +95,10 @@ def _serve(program, channel, remote):
     process.defer(os.close, exited)
     while exited not in (ready := readable([exited, channel], TIMEOUT)):
         assert ready, f"the program is still running after {TIMEOUT} s"
-        method, *words = shlex.split(channel.recv(65536).decode())
+        if not (request := channel.recv(65536)):
+            program.wait(TIMEOUT)
+            return
+        method, *words = shlex.split(request.decode())
         arguments = [ast.literal_eval(word) if word.isdigit() else word for word in words]
         reply = getattr(remote, method)(*arguments)
         channel.sendall(f"{'' if reply is None else reply}\0".encode())

@@ -16,11 +16,16 @@ _EXPECTED_IN_CI = re.compile(
     r"|too slow"  # A stall has prevented the situation that it tests.
 )
 
+# The case needs something that Windows lacks, or that pawl refuses there.
+_EXPECTED_ON_WINDOWS = re.compile(r"needs POSIX")
+
 
 def is_refused(reason):
     """Return whether a skip counts as a failure."""
     if not reason:
         return True
     if os.environ.get("CI") != "true" or (NEEDS_ROOT in reason and os.geteuid() != 0):
+        return False
+    if "WINEPREFIX" in os.environ and _EXPECTED_ON_WINDOWS.search(reason):
         return False
     return not _EXPECTED_IN_CI.search(reason)

@@ -66,6 +66,7 @@ struct call_thread {
     int64_t token;
     int64_t elapsed_ms;
     pawl_lock *lock;
+    _Atomic bool is_done;
 };
 
 void call_thread_start(struct call_thread *);

@@ -1,6 +1,5 @@
 /* Tests the async API, loss events and their file descriptors. */
 #include "tests/c/contract/calls.h"
-#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

@@ -1,8 +1,7 @@
 /* Tests deadlines, cancellation and cleanup while many requests wait for a stalled server. */
+#include "os/clock.h"
 #include "tests/c/contract/network.h"
 #include "tests/c/lib/timing.h"
-#include <poll.h>
-#include <sys/eventfd.h>
 #include <unistd.h>
 
 enum { BACKLOG = 200, PATIENT_MS = 60000 };
@@ -46,19 +45,17 @@ static void test_deadlines_hold_under_backlog(void **state) {
 }
 
 static void cancel_blocked_thread(pawl_client *client, const char *name) {
-    struct call_thread waiter = {.client = client,
-                                 .name = name,
-                                 .wait_ms = PATIENT_MS,
-                                 .cancel_fd = eventfd(0, EFD_CLOEXEC)};
+    struct call_thread waiter = {
+        .client = client, .name = name, .wait_ms = PATIENT_MS, .cancel_fd = poller_open_wakeup()};
     call_thread_start(&waiter);
-    poll(NULL, 0, 50); /* Give the thread time to block. */
+    clock_sleep_ms(50); /* Give the thread time to block. */
 
     int64_t start_ms = call_active_ms();
-    eventfd_write(waiter.cancel_fd, 1);
+    poller_signal(waiter.cancel_fd);
     call_thread_join(&waiter);
     assert_int_equal(waiter.code, PAWL_ECANCELLED);
     assert_elapsed_ms(call_active_ms() - start_ms, 0, 500);
-    close(waiter.cancel_fd);
+    poller_close(&waiter.cancel_fd);
 }
 
 /* Guarantees: all-6 */
@@ -116,7 +113,7 @@ static void test_pipeline_is_repeated_after_connection_reset(void **state) {
     call_acquire_many(client, "repeated", PATIENT_MS, locks, BACKLOG);
     int64_t deadline_ms = call_now_ms() + AWAIT_MS;
     while (call_count_entries(observer, NULL) < 2 && call_now_ms() < deadline_ms)
-        poll(NULL, 0, 5);
+        clock_sleep_ms(5);
     assert_true(call_count_entries(observer, NULL) >= 2);
 
     for (int i = 0; i < BACKLOG; i += 2)

@@ -1,40 +1,9 @@
 /* Tests the functions that block for a limited time and return after a signal. */
 #include "tests/c/contract/network.h"
-#include <poll.h>
 #include <signal.h>
 #include <stdatomic.h>
 
 enum { LONG_BUDGET_MS = 3 * AWAIT_MS };
-
-/* Signals the test's thread repeatedly, because a signal can arrive before the wait begins. */
-static struct {
-    pthread_t thread;
-    pthread_t target;
-    atomic_bool stop;
-} interrupter;
-
-static void handle_signal(int number) {
-    (void)number;
-}
-
-static void *send_signals(void *data) {
-    while (poll(NULL, 0, 20) == 0 && !interrupter.stop)
-        pthread_kill(interrupter.target, SIGUSR1);
-    return data;
-}
-
-static void start_signals(void) {
-    struct sigaction action = {.sa_handler = handle_signal, .sa_flags = SA_RESTART};
-    assert_int_equal(sigaction(SIGUSR1, &action, NULL), 0);
-    interrupter.target = pthread_self();
-    interrupter.stop = false;
-    assert_int_equal(pthread_create(&interrupter.thread, NULL, send_signals, NULL), 0);
-}
-
-static void stop_signals(void) {
-    interrupter.stop = true;
-    pthread_join(interrupter.thread, NULL);
-}
 
 static void test_result_within_budget_produces_no_event(void **state) {
     pawl_client *client = call_open(*state);
@@ -72,6 +41,40 @@ static void test_acquisition_continues_after_budget(void **state) {
     call_release(lock);
     pawl_close(holder);
     pawl_close(rival);
+}
+
+#ifdef _WIN32
+NEEDS_POSIX(test_signal_interrupts_only_interruptible_waits)
+NEEDS_POSIX(test_signal_interrupts_wait_for_stalled_server)
+#else
+/* Signals the test's thread repeatedly, because a signal can arrive before the wait begins. */
+static struct {
+    pthread_t thread;
+    pthread_t target;
+    atomic_bool stop;
+} interrupter;
+
+static void handle_signal(int number) {
+    (void)number;
+}
+
+static void *send_signals(void *data) {
+    while (poller_wait(NULL, 0, 20) == 0 && !interrupter.stop)
+        pthread_kill(interrupter.target, SIGUSR1);
+    return data;
+}
+
+static void start_signals(void) {
+    struct sigaction action = {.sa_handler = handle_signal, .sa_flags = SA_RESTART};
+    assert_int_equal(sigaction(SIGUSR1, &action, NULL), 0);
+    interrupter.target = pthread_self();
+    interrupter.stop = false;
+    assert_int_equal(pthread_create(&interrupter.thread, NULL, send_signals, NULL), 0);
+}
+
+static void stop_signals(void) {
+    interrupter.stop = true;
+    pthread_join(interrupter.thread, NULL);
 }
 
 static void test_signal_interrupts_only_interruptible_waits(void **state) {
@@ -127,6 +130,7 @@ static void test_signal_interrupts_wait_for_stalled_server(void **state) {
     }
     network_close(client);
 }
+#endif
 
 const struct contract_case interrupt_cases[] = {
     CASE(test_result_within_budget_produces_no_event, ALWAYS),

@@ -64,6 +64,7 @@ void call_revoke(struct suite *suite, const char *name) {
     } else if (strcmp(suite->fixture->scheme, "file") == 0) {
         char path[256];
         snprintf(path, sizeof path, "%s/%s", url + strlen("file:"), name);
+        skip_unless(suite->backend->lock->grant_fd, "needs POSIX, to delete an open file");
         assert_int_equal(unlink(path), 0);
     } else {
         harness_call("flush");

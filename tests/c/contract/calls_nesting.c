@@ -153,6 +153,7 @@ static void test_nesting_of_readers_fails_behind_a_writer(void **state) {
 
 static void test_nesting_recognizes_another_path_of_a_file(void **state) {
     struct suite *suite = *state;
+    skip_unless(suite->backend->lock->resolve_name, "needs POSIX, for path locks");
     pawl_client *client;
     char path[512];
     char alias[512];

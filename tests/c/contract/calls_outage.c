@@ -1,10 +1,10 @@
 /* Tests acquiring a lock while the service is down or unresponsive. The client retries until
  * wait_ms expires. It then reports a busy lock if its last request got a reply, and the connection
  * error otherwise. */
+#include "os/clock.h"
 #include "tests/c/contract/network.h"
 #include "tests/c/lib/active_clock.h"
 #include "tests/c/lib/timing.h"
-#include <poll.h>
 #include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -61,7 +61,7 @@ static void test_acquire_waits_for_service_to_come_up(void **state) {
     call_thread_start(&waiter);
     int64_t deadline_ms = call_now_ms() + AWAIT_MS;
     while (atomic_load(&observer.degraded_events) < 2 && call_now_ms() < deadline_ms)
-        poll(NULL, 0, 5);
+        clock_sleep_ms(5);
 
     network_cut(false);
     call_thread_join(&waiter);
@@ -264,7 +264,7 @@ static void test_try_behind_a_waiter_reports_a_service_that_freezes(void **state
 
     for (int frozen = 0; frozen <= 1; frozen++) {
         network_freeze(frozen);
-        poll(NULL, 0, frozen ? 3000 : 1200);
+        clock_sleep_ms(frozen ? 3000 : 1200);
         int code = acquire_and_release(proxied, 0, &error);
         if (code != (frozen ? PAWL_EUNREACHABLE : PAWL_EBUSY))
             fail_msg("%d: %s", code, error.message);

@@ -1,6 +1,15 @@
 /* Tests fork, descriptor exhaustion and locks that outlive their process. */
 #include "pawl_private.h"
 #include "tests/c/contract/calls.h"
+
+#ifdef _WIN32
+NEEDS_POSIX(test_forked_child_cannot_affect_parent_lock)
+NEEDS_POSIX(test_forked_child_can_close_a_subscribed_client)
+NEEDS_POSIX(test_forked_child_can_use_new_or_unused_client)
+NEEDS_POSIX(test_release_works_at_descriptor_limit)
+NEEDS_POSIX(test_ttl_lock_has_no_holding_descriptors)
+NEEDS_POSIX(test_inherited_descriptors_keep_lock_after_holder_dies)
+#else
 #include <fcntl.h>
 #include <poll.h>
 #include <signal.h>
@@ -265,6 +274,7 @@ static void test_inherited_descriptors_keep_lock_after_holder_dies(void **state)
     close(handover.exit_pipe[0]);
     pawl_close(other);
 }
+#endif
 
 const struct contract_case process_cases[] = {
     CASE(test_forked_child_cannot_affect_parent_lock, ALWAYS),

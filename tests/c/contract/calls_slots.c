@@ -5,7 +5,6 @@
 #include <stdatomic.h>
 #include <stdio.h>
 #include <string.h>
-#include <sys/eventfd.h>
 #include <unistd.h>
 
 #define NAME "pool"
@@ -139,9 +138,10 @@ static void test_slots_waiter_that_gives_up_leaves_nothing(void **state) {
     call_release(waiter);
 
     pawl_acquire_options options = slot_options(2, PAWL_FOREVER);
-    options.cancel_fd = eventfd(1, EFD_CLOEXEC);
+    options.cancel_fd = poller_open_wakeup();
+    poller_signal(options.cancel_fd);
     call_expect_acquire(client, NAME, options, PAWL_ECANCELLED);
-    close(options.cancel_fd);
+    poller_close(&options.cancel_fd);
     call_await_entries(holder, NAME "#0", 0);
 
     start_waiter(client);

@@ -2,7 +2,6 @@
 #include "os/random.h"
 #include "tests/c/contract/contract.h"
 #include "tests/c/lib/blocking.h"
-#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -181,7 +180,7 @@ void contender_poll(struct suite *suite, struct contender *contender, int64_t at
                                 contender->busy.queued ? contender->busy.wake_fd : -1};
 
     if (!subscription)
-        contender->wakeups += clock_wait_fd(deadline.cancel_fd, POLLIN, at_ns, -1) == 1;
+        contender->wakeups += clock_wait_fd(deadline.cancel_fd, POLLER_READ, at_ns, -1) == 1;
     else if (blocking_step(suite->backend, subscription, deadline, &error) == PAWL_EUNREACHABLE)
         fail_msg("subscription: %s", error.message);
 

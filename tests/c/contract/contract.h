@@ -6,6 +6,7 @@
 #ifndef PAWL_TESTS_CONTRACT_CONTRACT_H
 #define PAWL_TESTS_CONTRACT_CONTRACT_H
 #include "backend.h"
+#include "tests/c/lib/timing.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -108,8 +109,28 @@ void contender_free(struct suite *, struct contender *);
 
 struct deadline test_deadline(void); /* Returns a deadline 10 s from now. */
 
+/* --- What differs between systems: posix.c and windows.c --- */
+
 /* The result includes a constant offset, so use it only in comparisons. */
 int count_open_fds(void);
+
+/* Returns whether a program that this process starts would get the descriptor. */
+bool system_is_inherited(int fd);
+
+/* Each case of the file fixture has a directory of its own. */
+void system_create_directories(void);
+void system_remove_directories(void);
+const char *system_case_directory(int number);
+
+const struct backend_ops *system_load_module(const char *path);
+void system_link_module(const char *module, const char *scheme);
+
+/* Defines a test that Windows cannot compile, and reports as skipped. */
+#define NEEDS_POSIX(test)                                                                          \
+    static void test(void **state) {                                                               \
+        (void)state;                                                                               \
+        skip_unless(false, "needs POSIX");                                                         \
+    }
 
 /* The backend features that a test can require. */
 enum {

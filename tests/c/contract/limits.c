@@ -4,7 +4,6 @@
 #include "tests/c/lib/active_clock.h"
 #include "tests/c/lib/blocking.h"
 #include "tests/c/lib/timing.h"
-#include <fcntl.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -214,18 +213,8 @@ static void test_descriptors_are_close_on_exec(void **state) {
             if (set.fds[i].fd >= 0) fds[n++] = set.fds[i].fd;
     }
 
-    for (int i = 0; i < n; i++) {
-        char path[64];
-        char line[128];
-        unsigned flags = 0;
-        snprintf(path, sizeof path, "/proc/self/fdinfo/%d", fds[i]);
-        FILE *file = fopen(path, "r");
-        assert_non_null(file);
-        while (fgets(line, sizeof line, file))
-            (void)sscanf(line, "flags: %o", &flags);
-        fclose(file);
-        assert_true(flags & O_CLOEXEC);
-    }
+    for (int i = 0; i < n; i++)
+        assert_false(system_is_inherited(fds[i]));
 }
 
 const struct contract_case limit_cases[] = {

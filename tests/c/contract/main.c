@@ -5,8 +5,6 @@
  * MODULE is the backend's shared library. CONTRACT_ONLY selects tests by a name pattern. */
 #include "api/registry.h"
 #include "tests/c/contract/contract.h"
-#include "tests/c/lib/load_backend.h"
-#include <dirent.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -21,7 +19,7 @@ static const struct backend_ops *load_backend(const struct fixture *fixture, con
         return backend;
     }
 
-    return load_backend_file(path);
+    return system_load_module(path);
 }
 
 static unsigned backend_features(const struct suite *suite) {
@@ -31,7 +29,7 @@ static unsigned backend_features(const struct suite *suite) {
 
     if (caps->lease_scope != LEASE_SCOPE_NONE && !backend->session) features |= OWNERS | TTL;
     if (caps->lease_scope == LEASE_SCOPE_LOCK) features |= LEASE_PER_LOCK;
-    if (caps->lease_scope == LEASE_SCOPE_NONE) features |= DESCRIPTORS;
+    if (caps->lease_scope == LEASE_SCOPE_NONE && backend->lock->grant_fd) features |= DESCRIPTORS;
     if (caps->fifo) features |= FIFO;
     if (caps->max_grants_per_conn != 1) features |= MANY_LOCKS;
     if (caps->max_calls_per_conn != 1) features |= PIPELINING;
@@ -61,15 +59,6 @@ static void add_tests(struct CMUnitTest *tests, size_t *count, const struct cont
             .initial_state = suite,
         };
     }
-}
-
-int count_open_fds(void) {
-    DIR *dir = opendir("/proc/self/fd");
-    int n = 0;
-    while (readdir(dir))
-        n++;
-    closedir(dir);
-    return n;
 }
 
 int main(int argc, char **argv) {

@@ -1,6 +1,5 @@
 #include "tests/c/lib/active_clock.h"
 #include "os/clock.h"
-#include <poll.h>
 #include <pthread.h>
 #include <stdlib.h>
 
@@ -19,7 +18,7 @@ static void *run_ticker(void *data) {
     (void)data;
 
     for (;;) {
-        poll(NULL, 0, TICK_MS);
+        clock_sleep_ms(TICK_MS);
         pthread_mutex_lock(&mutex);
         int64_t now = clock_now_ns();
         stalled_ns += tick_delay_ns(now);
