@@ -5,7 +5,7 @@ connection may be a pool, whose statements would run outside of the caller's tra
 that the application has not imported cannot have created the object, so pawl imports none.
 """
 
-import os
+import asyncio
 import socket
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -225,8 +225,8 @@ class Link:
             "the library's transaction, and with Redis, use fenced_eval"
         )
 
-    def abort(self) -> None:
-        """Break an asynchronous connection, so that the call which waits on it fails."""
+    def abort(self, step: asyncio.Future[Any]) -> None:
+        """Break an asynchronous connection, so that the step which waits on it fails."""
 
     def flush(self) -> None:
         """Send an ORM's pending changes, or raise if it cannot commit."""
@@ -387,11 +387,15 @@ class _AsyncPsycopg(_Psycopg):
             with suppress(Exception):
                 await self.db.rollback()  # does nothing after a commit
 
-    def abort(self) -> None:
+    def abort(self, step: asyncio.Future[Any]) -> None:
         # close() would not wake the task that waits for the socket.
         with suppress(OSError, self.db.OperationalError):
-            with socket.socket(fileno=os.dup(self.db.fileno())) as duplicate:
+            with socket.socket(fileno=socket.dup(self.db.fileno())) as duplicate:
                 duplicate.shutdown(socket.SHUT_RDWR)
+
+        # On Windows, neither does shutdown(). psycopg gives up if it is cancelled repeatedly.
+        if sys.platform == "win32" and step.cancel():
+            step.get_loop().call_later(0.01, self.abort, step)
 
 
 class _PsycopgPool(Link):
@@ -419,7 +423,7 @@ class _Asyncpg(Link):
     def atomic(self) -> Any:
         return self.db.transaction()
 
-    def abort(self) -> None:
+    def abort(self, step: asyncio.Future[Any]) -> None:
         self.db.terminate()
 
 
