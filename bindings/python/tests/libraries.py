@@ -78,7 +78,7 @@ class Database:
 DRIVERS = {"postgresql": "psycopg", "mysql": "pymysql", "sqlite": "pysqlite"}
 ALL = tuple(DRIVERS)
 
-_loop = asyncio.new_event_loop()
+_loop = asyncio.SelectorEventLoop()  # psycopg refuses the default loop of Windows
 
 
 def finish(result):

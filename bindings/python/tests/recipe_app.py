@@ -33,5 +33,5 @@ def update(account, token):
     data.hset(account, "copy", source)
 
 
-_section = (ROOT / "docs/recipes.md").read_text().split("### No duplicate job")[1]
+_section = (ROOT / "docs/recipes.md").read_text("utf-8").split("### No duplicate job")[1]
 exec(_section.split("```python")[1].split("```")[0])

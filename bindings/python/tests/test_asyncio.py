@@ -6,7 +6,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from support import DEADLINE, REDIS, in_event_loop, revoke, wait_for_waiters, wait_until
+from support import DEADLINE, REDIS, WINDOWS, in_event_loop, revoke, wait_for_waiters, wait_until
 
 import pawl
 
@@ -227,7 +227,8 @@ async def test_an_abandoned_generator_releases_its_lock(locks, name, shared):
 async def test_no_call_needs_the_default_executor(locks, name, at_noon, tmp_path):
     async def job(lock, period):
         await lock.verify()
-        await pawl.seal_async(tmp_path, lock)
+        if not WINDOWS:
+            await pawl.seal_async(tmp_path, lock)
         return await locks.leader(name)
 
     with ThreadPoolExecutor(1) as closed:

@@ -4,7 +4,6 @@ import asyncio
 import itertools
 import os
 import re
-import signal
 import sys
 import time
 from collections.abc import Coroutine
@@ -232,8 +231,12 @@ def test_a_silent_server_does_not_block_a_cancellation(library, statement, name,
             stop_and_cancel()
             await asyncio.Future()
 
+    def send(signal):
+        """The server sends it, because the test may be running under Wine."""
+        library.database.query(f"COPY (SELECT LIMIT 0) TO PROGRAM 'kill -{signal} {server}'")
+
     def stop_and_cancel():
-        os.kill(server, signal.SIGSTOP)
+        send("STOP")
         asyncio.current_task().cancel()
 
     monkeypatch.setattr(pawl._scheduler, "_GRACE_S", 0.01)
@@ -244,7 +247,7 @@ def test_a_silent_server_does_not_block_a_cancellation(library, statement, name,
             with pytest.raises(asyncio.CancelledError):
                 finish(asyncio.wait_for(write(), DEADLINE))
         finally:
-            os.kill(server, signal.SIGCONT)
+            send("CONT")
         assert db.is_closed() if library.family == "asyncpg" else db.closed
 
 
@@ -298,6 +301,7 @@ def test_redis_does_not_mix_up_replies(kind, stack, locks, name, cancellations):
         assert finish(echo(position)) == b"%d" % position
 
 
+@pytest.mark.posix("directory fences")
 @ONLY_FULL
 @pytest.mark.parametrize(
     "form", ["block", "try_acquire", "once", "lead", "release_after", "detach", "close"]

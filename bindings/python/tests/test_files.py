@@ -9,13 +9,14 @@ import weakref
 import anyio
 import pytest
 from starlette.datastructures import UploadFile
-from support import grant, in_event_loop, wait_until
+from support import grant, in_event_loop, needs_posix, wait_until
 
 import pawl
 
 CURRENT = grant("report", 8)
 
 
+@pytest.mark.posix("path locks")
 def test_a_path_lock_reports_its_real_path(tmp_path):
     (tmp_path / "link").symlink_to("real")
     with pawl.Client("file:") as locks, locks.lock(f"{tmp_path}/./link") as lock:
@@ -24,6 +25,7 @@ def test_a_path_lock_reports_its_real_path(tmp_path):
 
 @pytest.fixture
 def report(tmp_path):
+    needs_posix("directory fences")
     pawl.seal(str(tmp_path), CURRENT)
     (tmp_path / "report").write_bytes(b"old")
     return tmp_path / "report"
@@ -246,6 +248,7 @@ def test_errors_do_not_repeat_a_misplaced_connection_string(text):
             assert "hunter2" not in str(raised.value)
 
 
+@pytest.mark.posix("directory fences")
 def test_errors_do_not_repeat_control_characters(tmp_path):
     with pawl.Client("mem:controls") as locks, pytest.raises(pawl.Denied) as raised:
         locks.acquire("a\x1b\x9b\u202e", seal=tmp_path / "\r")

@@ -343,6 +343,7 @@ def test_opening_asks_for_the_password_once():
         assert callers == [threading.current_thread()]
 
 
+@pytest.mark.posix("fork")
 def test_a_password_function_harms_neither_fork_nor_exit(user, client, name):
     source = """
         import redis, threading

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 import redis
-from support import README, REDIS, ROOT, run_python
+from support import README, REDIS, ROOT, WINDOWS, run_python
 
 import pawl
 
@@ -26,6 +26,7 @@ def test_the_package_has_its_licence():
     assert "LICENSE" in [file.name for file in importlib.metadata.files("pawl-lock")]
 
 
+@pytest.mark.posix("a shell, and pawl run")
 @pytest.mark.parametrize(
     "command", [[Path(sys.executable).with_name("pawl")], [sys.executable, "-m", "pawl"]]
 )
@@ -33,6 +34,7 @@ def test_the_package_has_the_command(command):
     subprocess.run([ROOT / "tests/package/entry-point", *command], check=True)
 
 
+@pytest.mark.posix("ldd and nm")
 def test_the_extension_contains_libpawl_and_exports_only_its_entry_point():
     def examine(*command):
         return subprocess.check_output([*command, pawl._native.__file__], text=True)
@@ -51,12 +53,13 @@ def test_the_interpreter_loads_its_own_openssl_first():
 @pytest.mark.parametrize(
     "disguise, message",
     [
-        ("sys.platform = 'win32'", "Use WSL"),
+        ("sys.platform = 'win32'", "only a wheel"),
         ("sysconfig.get_config_vars()['Py_GIL_DISABLED'] = 1", "free-threaded"),
     ],
 )
 def test_the_build_explains_an_unsupported_platform(disguise, message):
-    command = [sys.executable, "-B", "-c", f"import sys, sysconfig; {disguise}; import backend"]
+    source = f"import sys, sysconfig; sys.platform = 'linux'; {disguise}; import backend"
+    command = [sys.executable, "-B", "-c", source]
     result = subprocess.run(command, cwd=ROOT / "bindings/python", capture_output=True, text=True)
     assert result.returncode == 1 and message in result.stderr
 
@@ -86,12 +89,14 @@ if outcome:
 
 def test_the_readme_runs(tmp_path, monkeypatch):
     source = EXAMPLES.replace("redis://localhost", REDIS).replace('("file:")', '("file:.")')
+    if WINDOWS:  # the last example fences a directory
+        source = source.partition("from pathlib import Path")[0]
     monkeypatch.chdir(tmp_path)
 
     assert run_python(source).count("token") == 3
     orders = sqlite3.connect("shop.db").execute("SELECT * FROM orders, receipts").fetchall()
     assert orders == [("tea", 1)]
-    assert (tmp_path / "counter").read_text() == "1"
+    assert WINDOWS or (tmp_path / "counter").read_text() == "1"
     assert redis.from_url(REDIS).get("{stock}:tea") == b"9"
 
 

@@ -7,12 +7,15 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from support import DEADLINE, REDIS, python, run_python, wait_for_waiters
+from support import DEADLINE, REDIS, WINDOWS, needs_posix, python, run_python, wait_for_waiters
 
 import pawl
 
 INTERRUPTIBLE_WAITER = """
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    if sys.platform == "win32":
+        import threading
+        threading.Thread(target=lambda: (input(), signal.raise_signal(signal.SIGINT))).start()
     try:
         pawl.Client(url).acquire(name, timeout=600)
     except KeyboardInterrupt:
@@ -33,10 +36,17 @@ def application(environ, start_response):
 """
 
 
+def interrupt(waiter):
+    if WINDOWS:  # Ctrl+C would reach every process of the console, so the waiter raises it itself
+        print(file=waiter.stdin, flush=True)
+    else:
+        waiter.send_signal(signal.SIGINT)
+
+
 def test_ctrl_c_ends_a_wait_and_leaves_the_queue(client, name):
     with client.lock(name), python(INTERRUPTIBLE_WAITER, url=REDIS, name=name) as waiter:
         wait_for_waiters(client, name, 1)
-        waiter.send_signal(signal.SIGINT)
+        interrupt(waiter)
         assert waiter.stdout.readline() == "interrupted\n"
         wait_for_waiters(client, name, 0)
 
@@ -46,7 +56,7 @@ def test_ctrl_c_ends_a_wait_for_a_silent_server(name):
         server.settimeout(DEADLINE)
         url = f"redis://127.0.0.1:{server.getsockname()[1]}"
         with python(INTERRUPTIBLE_WAITER, url=url, name=name) as waiter, server.accept()[0]:
-            waiter.send_signal(signal.SIGINT)
+            interrupt(waiter)
             assert waiter.stdout.readline() == "interrupted\n"
 
 
@@ -59,13 +69,13 @@ def test_exit_releases_held_locks(client, name):
     client.acquire([name, name + "b"], timeout=DEADLINE)
 
 
-@pytest.mark.parametrize("ending", ["sys.exit()", "raise KeyboardInterrupt"])
+@pytest.mark.parametrize("ending", ["sys.exit()", "raise KeyError", "raise KeyboardInterrupt"])
 def test_a_daemon_thread_keeps_its_lock_until_python_has_stopped(client, name, ending):
     source = f"""
         import atexit, threading
         atexit.register(lambda: print(lock.held))
         lock = pawl.Client(url, ttl=3600).acquire(name)
-        threading.Thread(target=lambda lock=lock: signal.pause(), daemon=True).start()
+        threading.Thread(target=lambda lock=lock: threading.Event().wait(), daemon=True).start()
         {ending}
     """
     with python(source, url=REDIS, name=name) as process:
@@ -73,6 +83,7 @@ def test_a_daemon_thread_keeps_its_lock_until_python_has_stopped(client, name, e
     client.acquire(name, timeout=DEADLINE)
 
 
+@pytest.mark.posix("path locks")
 def test_a_file_lock_is_held_for_as_long_as_native_code_can_run(tmp_path):
     source = """
         import ctypes
@@ -91,6 +102,7 @@ def test_a_file_lock_is_held_for_as_long_as_native_code_can_run(tmp_path):
         client.acquire(path, timeout=DEADLINE)
 
 
+@pytest.mark.posix("fork")
 def test_relative_urls_keep_their_meaning_in_a_child_after_chdir(tmp_path):
     source = """
         os.chdir(directory)
@@ -107,6 +119,7 @@ def test_relative_urls_keep_their_meaning_in_a_child_after_chdir(tmp_path):
     assert run_python(source, directory=str(directory)) == "True\n"
 
 
+@pytest.mark.posix("fork")
 @pytest.mark.parametrize("hooks", [True, False])  # uWSGI skips Python's fork hooks
 def test_a_child_uses_the_clients_but_not_the_locks_of_its_parent(url, name, hooks):
     source = """
@@ -129,6 +142,7 @@ def test_a_child_uses_the_clients_but_not_the_locks_of_its_parent(url, name, hoo
     run_python(source, setup=setup, url=url, name=name)
 
 
+@pytest.mark.posix("fork")
 @pytest.mark.parametrize("url", ["file", "postgresql"], indirect=True)
 def test_an_idle_child_does_not_keep_the_lock_of_a_killed_parent(url, name):
     source = """
@@ -150,6 +164,8 @@ def increment(client, name, counter):
 
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
 def test_a_process_pool_receives_a_client(client, name, tmp_path, method):
+    if method != "spawn":
+        needs_posix("fork")
     counter = tmp_path / "counter"
     counter.write_text("0")
     client.connect()
@@ -159,6 +175,7 @@ def test_a_process_pool_receives_a_client(client, name, tmp_path, method):
     assert counter.read_text() == "20"
 
 
+@pytest.mark.posix("fork, for gunicorn")
 @pytest.mark.parametrize("worker", ["sync", "gevent"])
 def test_gunicorn_workers_use_a_preloaded_client(tmp_path, worker):
     (tmp_path / "web.py").write_text(WEB_APPLICATION)
@@ -189,6 +206,8 @@ PATCHES = [
 @pytest.mark.parametrize("caller", ["signal", "on_lost"])
 @pytest.mark.parametrize("patch", PATCHES[1:])
 def test_a_callback_can_release_and_close_among_greenlets(name, patch, caller):
+    if caller == "signal":
+        needs_posix("SIGALRM")
     source = """
         def stop(*_):
             lock.release()

@@ -16,6 +16,8 @@ import pawl
 
 HERE = Path(__file__).parent
 
+pytestmark = pytest.mark.posix("fork, for Celery's workers")
+
 
 @pytest.fixture(scope="module", autouse=True)
 def workers():

@@ -72,6 +72,7 @@ def never(*_):
     pytest.fail("this must not run")
 
 
+@pytest.mark.posix("directory fences")
 @pytest.mark.parametrize("form", FORMS)
 def test_each_form_seals_its_stores(locks, form, name, tmp_path):
     stores = [tmp_path / "inner", str(tmp_path)]  # both seals raise the outer fence
@@ -157,6 +158,7 @@ def test_a_database_of_pymongo_is_not_a_store(locks, name):
         hold(locks, "block", name, never, seal=Database())
 
 
+@pytest.mark.posix("directory fences")
 def test_a_manual_seal_through_a_store_of_your_own_is_repeatable(locks, name, tmp_path):
     store = SimpleNamespace(seal=lambda lock: pawl.seal(tmp_path, pawl.Grant(*lock)))
     hold(locks, "block", name, lambda lock: pawl.seal(store, lock), seal=store)
@@ -168,6 +170,7 @@ def test_djangos_connection_names_the_form_for_asyncio(installed, name):
             finish(pawl.seal_async(db, grant(name, 1)))
 
 
+@pytest.mark.posix("directory fences")
 @pytest.mark.parametrize("option", ["slots", "fixed", "ticket"])
 def test_each_kind_of_lock_seals(option, client, name, tmp_path):
     value = client.acquire(name, seal=tmp_path).detach(600) if option == "ticket" else 2
@@ -292,15 +295,17 @@ def test_a_leader_needs_a_pool_instead_of_a_connection(installed, client, name):
 
 
 @pytest.mark.parametrize("create", [asyncpg.create_pool, psycopg_pool.AsyncConnectionPool])
-@in_event_loop
-async def test_a_pool_seals_but_cannot_fence(create, installed, name):
-    async with create(str(installed("postgresql")), min_size=1) as pool:
-        async with pawl.AsyncClient("mem:") as locks, locks.lock(name, seal=pool) as lock:
-            with pytest.raises(pawl.InvalidArgument, match="no transaction"):
-                await pawl.fence_async(pool, lock)
-            with pytest.raises(TypeError, match="needs a connection"):
-                async with pawl.transaction(pool, lock):
-                    never()
+def test_a_pool_seals_but_cannot_fence(create, installed, name):
+    async def main():
+        async with create(str(installed("postgresql")), min_size=1) as pool:
+            async with pawl.AsyncClient("mem:") as locks, locks.lock(name, seal=pool) as lock:
+                with pytest.raises(pawl.InvalidArgument, match="no transaction"):
+                    await pawl.fence_async(pool, lock)
+                with pytest.raises(TypeError, match="needs a connection"):
+                    async with pawl.transaction(pool, lock):
+                        never()
+
+    finish(asyncio.wait_for(main(), DEADLINE))
 
 
 def test_a_shared_lock_cannot_use_a_fence(client, name, tmp_path):
@@ -315,12 +320,14 @@ def test_a_shared_lock_cannot_use_a_fence(client, name, tmp_path):
             use()
 
 
+@pytest.mark.posix("directory fences")
 @pytest.mark.parametrize("service", [None, ""])
 def test_a_grant_needs_its_service(service, tmp_path):
     with pytest.raises(pawl.InvalidArgument, match="unknown"):
         pawl.seal(tmp_path, pawl.Grant("a", 1, service))
 
 
+@pytest.mark.posix("pawl run")
 def test_a_job_of_the_command_finds_its_grants(tmp_path):
     with pytest.raises(pawl.InvalidArgument, match="pawl run"):
         pawl.Grant.from_env()
@@ -336,6 +343,7 @@ for name in None, "b", "c":
     assert [(tmp_path / file).read_text() for file in ("a.txt", "b.txt")] == ["redis", "redis"]
 
 
+@pytest.mark.posix("path locks")
 def test_a_set_seals_a_repeated_name_once(tmp_path):
     names = [f"{tmp_path}/a", f"{tmp_path}/a", f"{tmp_path}/./a"]
     with pawl.Client("file:") as locks, locks.lock(names, seal=tmp_path) as lock:

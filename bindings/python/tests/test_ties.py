@@ -2,16 +2,19 @@
 
 import asyncio
 import os
+import re
 import shutil
 import subprocess
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 import redis.asyncio
 from libraries import Library, enter, finish
-from support import REDIS, run_python
+from support import REDIS, WINDOWS, needs_posix, run_python
 
 import pawl
 
@@ -25,11 +28,24 @@ BLOCKING = [
 ASYNCHRONOUS = ["directory", "redis", "asyncpg/postgresql", "scoped-async/sqlite"]
 
 
+def ties_without_a_shell(script, directory):
+    urls, token = [], f"{int(time.time()) + 3600}000000"
+    for service in directory / "first", directory / "second":
+        service.mkdir()
+        urls.append(f"file:{service}")
+        subprocess.run(["pawl", "token", "advance", urls[-1], "--to", token], check=True)
+    return [[form, *urls] for form in re.findall(r"(?m)^ +([a-z-]+) +#", Path(script).read_text())]
+
+
 @pytest.fixture
 def ties(tmp_path):
-    lines = subprocess.check_output([os.environ["PAWL_TIES"], tmp_path], text=True).splitlines()
-    assert lines
-    return [line.split("\t") for line in lines]
+    command = [os.environ["PAWL_TIES"], tmp_path]
+    if WINDOWS:
+        ties = ties_without_a_shell(*command)
+    else:
+        ties = [row.split("\t") for row in subprocess.check_output(command, text=True).splitlines()]
+    assert ties
+    return ties
 
 
 def in_form(form, store, is_async):
@@ -78,6 +94,7 @@ def test_only_the_first_of_two_grants_with_one_token_passes(
 
     with ExitStack() as stack:
         if kind == "directory":
+            needs_posix("directory fences")
             store = tmp_path
         elif kind == "redis":
             store = stack.enter_context(
@@ -97,6 +114,7 @@ def test_only_the_first_of_two_grants_with_one_token_passes(
             assert token_of(first, [shared]) == token_of(second, [shared])
 
 
+@pytest.mark.posix("directory fences")
 def test_two_runs_of_one_program_cannot_both_seal_a_directory(ties, tmp_path):
     """A directory accepts a token again from the same acquisition, so each needs its own ID."""
     program = """
@@ -113,6 +131,7 @@ def test_two_runs_of_one_program_cannot_both_seal_a_directory(ties, tmp_path):
     assert outputs == ["passed\n", "refused\n"]
 
 
+@pytest.mark.posix("directory fences")
 def test_reused_lock_context_refuses_a_tie_after_a_failover(ties, tmp_path):
     """Each block is another acquisition, although the blocks share their options."""
     _, first, second = ties[0]
