@@ -18,7 +18,7 @@ import pg from 'pg';
 import { createClient, createCluster } from 'redis';
 import { DataTypes, Sequelize, UniqueConstraintError } from 'sequelize';
 import { databases, readmeLine, testLibrary } from './fences.js';
-import { open, run, runProgram, twoHolders, unique, until, urls } from './helpers.js';
+import { WINDOWS, open, run, runProgram, twoHolders, unique, until, urls } from './helpers.js';
 import { testStore } from './stores.js';
 
 const GRANT = { name: 'a', token: 1, backend: 'redis' };
@@ -316,7 +316,9 @@ test("the README's code runs", async (t) => {
   env.NODE_TEST_CONTEXT = undefined; // the README's own test must report as text
   const { bun, deno } = process.versions;
   const runner = bun ? 'test' : deno ? 'test --allow-all' : '';
-  const output = await run('sh', ['-c', `"$0" ${runner} ./readme.js 2>&1`, process.execPath], env);
+  const output = await (WINDOWS
+    ? run(process.execPath, ['readme.js'], env)
+    : run('sh', ['-c', `"$0" ${runner} ./readme.js 2>&1`, process.execPath], env));
   assert.match(output, /pass 1$| 1 pass/m);
 
   const rows = [

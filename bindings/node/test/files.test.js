@@ -4,13 +4,15 @@ import { once } from 'node:events';
 import { createReadStream } from 'node:fs';
 import { mkdir, mkdtemp, readdir, readFile, realpath, rm, stat, writeFile } from 'node:fs/promises';
 import { pipeline, Readable } from 'node:stream';
-import { test } from 'node:test';
+import { test as anyTest } from 'node:test';
 import { pathToFileURL } from 'node:url';
 import { Worker } from 'node:worker_threads';
 import { createGunzip, gzipSync } from 'node:zlib';
 import * as pawl from 'pawl-lock';
-import { open, runProgram, unique, until } from './helpers.js';
+import { needsPosix, open, runProgram, unique, until } from './helpers.js';
 import { listTies, testStore } from './stores.js';
+
+const test = (title, body) => anyTest(title, needsPosix('directory fences, path locks'), body);
 
 const MIB = randomBytes(2 ** 20);
 

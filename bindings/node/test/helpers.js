@@ -16,6 +16,11 @@ export const urls = {
   etcd: process.env.PAWL_TEST_ETCD,
 };
 
+export const WINDOWS = process.platform === 'win32';
+
+// Returns the options of a test that cannot run on Windows.
+export const needsPosix = (what) => ({ skip: WINDOWS && `needs POSIX: ${what}` });
+
 export const unique = () => `test:${randomUUID().slice(0, 13)}`;
 
 // Returns a service that no other test uses.

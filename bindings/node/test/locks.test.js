@@ -8,7 +8,18 @@ import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promi
 import { Redis } from 'ioredis';
 import * as pawl from 'pawl-lock';
 import { setReachable } from 'pawl-lock/testing';
-import { HOUR, isFree, memory, open, record, run, unique, until, urls } from './helpers.js';
+import {
+  HOUR,
+  WINDOWS,
+  isFree,
+  memory,
+  open,
+  record,
+  run,
+  unique,
+  until,
+  urls,
+} from './helpers.js';
 
 const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
 
@@ -187,7 +198,8 @@ test('failures have their own classes', async (t) => {
   for (const expected of [pawl.TimeoutError, pawl.BusyError]) {
     await assert.rejects(client.acquire(name, { timeout: 0.5 }), expected);
   }
-  await assert.rejects(open(t, 'file:').acquire('data.lock'), /write \.\/data\.lock/);
+  const advice = WINDOWS ? /use a plain name/ : /write \.\/data\.lock/;
+  await assert.rejects(open(t, 'file:').acquire('data.lock'), advice);
   await assert.rejects(open(t, urls.file).breakLock(name), pawl.UnsupportedError);
   client.acquire(name).catch(() => {});
   await assert.rejects(client.acquire(name), pawl.OverloadedError);

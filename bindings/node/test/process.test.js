@@ -14,6 +14,7 @@ import {
   HOUR,
   commandFor,
   isFree,
+  needsPosix,
   open,
   run,
   runFile,
@@ -65,7 +66,7 @@ test('terminating a busy worker releases its locks', async (t) => {
     const repeat = async (action) => { for (;;) await action(); };
     repeat(() => client.request(lock.name + 'b', (inner) => inner.verify()));
     repeat(() => client.query(lock.name));
-    repeat(() => pawl.directoryStore('.').seal(lock));
+    if (process.platform !== 'win32') repeat(() => pawl.directoryStore('.').seal(lock));
     repeat(() => new pawl.Client('mem:').close());
     require('node:worker_threads').parentPort.postMessage('held');`;
 
@@ -108,18 +109,25 @@ test('import, require and the type declarations have the same exports', () => {
   for (const name of declared) assert.equal(pawl[name], require('pawl-lock')[name]);
 });
 
-test('the package has the version of libpawl, and embeds it privately', async () => {
-  const addon = 'node_modules/pawl-lock/native/source.node';
-  assert.equal(require('pawl-lock/package.json').version, pawl.version);
-  assert.doesNotMatch(await run('readelf', ['--dynamic', addon]), /libpawl|RUNPATH|RPATH/);
+test(
+  'the package has the version of libpawl, and embeds it privately',
+  needsPosix('ELF'),
+  async () => {
+    const addon = 'node_modules/pawl-lock/native/source.node';
+    assert.equal(require('pawl-lock/package.json').version, pawl.version);
+    assert.doesNotMatch(await run('readelf', ['--dynamic', addon]), /libpawl|RUNPATH|RPATH/);
 
-  const symbols = await run('nm', ['--dynamic', '--defined-only', addon]);
-  for (const symbol of symbols.trim().split('\n')) assert.match(symbol, / (napi|node_api)_/);
-  assert.doesNotMatch(await run('nm', ['--dynamic', addon]), / uv_/);
-});
+    const symbols = await run('nm', ['--dynamic', '--defined-only', addon]);
+    for (const symbol of symbols.trim().split('\n')) assert.match(symbol, / (napi|node_api)_/);
+    assert.doesNotMatch(await run('nm', ['--dynamic', addon]), / uv_/);
+  },
+);
 
-test("a holder learns of an expiry while libpawl's thread hangs", async () => {
-  const source = `
+test(
+  "a holder learns of an expiry while libpawl's thread hangs",
+  needsPosix('ptrace'),
+  async () => {
+    const source = `
     const client = new (require('pawl-lock').Client)('${urls.redis}', { ttl: ${HOUR} });
     setInterval(() => {}, 1000);
     client.acquire('${unique()}').then(async (first) => {
@@ -127,8 +135,9 @@ test("a holder learns of an expiry while libpawl's thread hangs", async () => {
       lock.signal.onabort = () => console.log(lock.signal.reason.reason);
       console.log('held');
     });`;
-  assert.equal(await run('python3', ['stop_threads.py', ...commandFor(source)]), 'expired\n');
-});
+    assert.equal(await run('python3', ['stop_threads.py', ...commandFor(source)]), 'expired\n');
+  },
+);
 
 test('a client can close while the event loop is blocked and has events to handle', async () => {
   const code = `
@@ -158,12 +167,6 @@ test('events arrive while an application has fake timers', async () => {
     await client.close();
     console.log('closed');`;
   assert.equal(await runProgram(program(unique(), code)), 'closed\n');
-});
-
-test('Windows can install the package, and is then told to use WSL', async () => {
-  assert.equal(require('pawl-lock/package.json').os, undefined);
-  const windows = 'Object.defineProperty(process, "platform", { value: "win32" });';
-  await assert.rejects(runProgram(`${windows} require('pawl-lock')`), { stderr: /Use WSL/ });
 });
 
 for (const [format, outfile] of Object.entries({ cjs: 'out/app.cjs', esm: 'out/app.mjs' })) {

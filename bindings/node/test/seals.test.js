@@ -4,7 +4,18 @@ import { test } from 'node:test';
 import { setImmediate as turn } from 'node:timers/promises';
 import * as pawl from 'pawl-lock';
 import { lose } from 'pawl-lock/testing';
-import { HOUR, commandFor, isFree, memory, open, record, run, until, urls } from './helpers.js';
+import {
+  HOUR,
+  commandFor,
+  isFree,
+  memory,
+  needsPosix,
+  open,
+  record,
+  run,
+  until,
+  urls,
+} from './helpers.js';
 
 const period = 24 * HOUR;
 const failing = (error) => ({ seal: () => Promise.reject(error) });
@@ -141,7 +152,7 @@ test('a seal that keeps waiting logs a warning', async (t) => {
   assert.match(warnings()[0], /slow.*before you begin a transaction/);
 });
 
-test('grantFromEnv returns the grants of pawl run', async () => {
+test('grantFromEnv returns the grants of pawl run', needsPosix('pawl run'), async () => {
   assert.throws(() => pawl.grantFromEnv(), /PAWL_NAME is not set.*pawl run/);
 
   const program = `
@@ -159,7 +170,7 @@ test('grantFromEnv returns the grants of pawl run', async () => {
   );
 });
 
-test('a set seals a repeated name once', async (t) => {
+test('a set seals a repeated name once', needsPosix('path locks'), async (t) => {
   const seal = t.mock.fn();
   const names = ['./locks/same', './locks/same', './locks/./same'];
   await open(t, 'file:').request(names, { seal: { seal } }, () => {});

@@ -1,9 +1,10 @@
 // The cases that every store must pass.
 import assert from 'node:assert/strict';
+import { readFileSync } from 'node:fs';
 import { setImmediate as turn } from 'node:timers/promises';
 import * as pawl from 'pawl-lock';
 import { lose } from 'pawl-lock/testing';
-import { memory, open, run, unique } from './helpers.js';
+import { WINDOWS, memory, open, run, unique } from './helpers.js';
 
 const UNSEALED = { name: 'InvalidArgumentError', message: /unsealed token/ };
 
@@ -24,9 +25,10 @@ const TIE_FORMS = {
   'second-name': (store) => store,
 };
 
-// Returns [form, URL, URL] for each tie, with new services.
+// Returns [form, URL, URL] for each tie, with new services. See also common/wine.sh.
 export async function listTies() {
-  const lines = (await run(process.env.PAWL_TIES, ['.'])).trim().split('\n');
+  const ties = process.env.PAWL_TIES;
+  const lines = (WINDOWS ? readFileSync(ties, 'utf8') : await run(ties, ['.'])).trim().split('\n');
   return lines.map((line) => line.split('\t'));
 }
 
