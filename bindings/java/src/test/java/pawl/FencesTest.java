@@ -311,6 +311,7 @@ class FencesTest {
 
   @Test
   void pathHasOneFenceForAllSpellings() throws Exception {
+    needsPosix("path locks");
     String path = "./target/" + name;
     try (var database = new Database("sqlite");
         var db = database.pool.getConnection();

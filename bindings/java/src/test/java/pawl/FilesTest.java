@@ -30,6 +30,7 @@ class FilesTest {
 
   @Test
   void refusesEarlierHolders() throws Exception {
+    needsPosix("directory fences");
     Path file = directory.resolve("file");
     byte[] other = "other".getBytes();
     assertInvalid("withSeal", () -> Fences.replace(later, other, file));
@@ -43,6 +44,7 @@ class FilesTest {
 
   @Test
   void failedOrSpentStreamLeavesOnlyTheOldFile() throws Exception {
+    needsPosix("directory fences");
     Path file = directory.resolve("file");
     byte[] content = new byte[200_000];
     new Random(1).nextBytes(content);
@@ -62,6 +64,7 @@ class FilesTest {
   @ParameterizedTest
   @ValueSource(booleans = {false, true})
   void retryCannotPublishTheRestOfAStream(boolean canClose) throws Exception {
+    needsPosix("directory fences");
     Path file = directory.resolve("file");
     Store.of(directory).seal(later);
     var bytes = new ByteArrayInputStream(new byte[200_000]);
@@ -85,12 +88,14 @@ class FilesTest {
 
   @Test
   void onlyTheFirstOfTwoGrantsWithOneTokenPasses() throws Exception {
+    needsPosix("directory fences");
     Ties.check(Store.of(directory));
   }
 
   /** A directory accepts a token again from the same acquisition, so each needs its own ID. */
   @Test
   void twoRunsOfOneProgramCannotBothSeal() throws Exception {
+    needsPosix("directory fences");
     String[] tie = Ties.list().get(0);
     assertEquals("passed", sealInProcess(tie[1]));
     assertEquals("refused", sealInProcess(tie[2]));
@@ -113,6 +118,7 @@ class FilesTest {
 
   @Test
   void oneAcquisitionSealsDirectoriesThatShareAFence() throws Exception {
+    needsPosix("directory fences");
     Path child = Files.createDirectory(directory.resolve("child"));
     try (var client = open("mem")) {
       for (int i = 0; i < 2; i++) {
@@ -127,6 +133,7 @@ class FilesTest {
 
   @Test
   void refusesLocalTokensAfterThoseOfAServer() throws Exception {
+    needsPosix("directory fences");
     Store.of(directory).seal(Grant.of(name, 1, "redis"));
     assertThrows(
         WrongLockException.class, () -> Store.of(directory).seal(Grant.of(name, 2, "file")));

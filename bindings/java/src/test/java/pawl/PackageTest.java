@@ -4,6 +4,7 @@ import static org.junit.jupiter.api.Assertions.*;
 import static org.junit.jupiter.api.Assumptions.assumeTrue;
 import static pawl.Services.*;
 
+import java.io.File;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -45,6 +46,8 @@ class PackageTest {
                 null,
                 null,
                 null,
+                "-encoding",
+                "UTF-8",
                 "-cp",
                 CLASS_PATH,
                 "-d",
@@ -59,7 +62,7 @@ class PackageTest {
                 System.getProperty("java.home") + "/bin/java",
                 "-XX:TieredStopAtLevel=1",
                 "-cp",
-                directory + ":" + CLASS_PATH));
+                directory + File.pathSeparator + CLASS_PATH));
     command.addAll(List.of(arguments));
     return run(command.toArray(String[]::new));
   }
@@ -72,6 +75,7 @@ class PackageTest {
     "Linux, aarch64, /usr/lib/aarch64-linux-musl/libc.so (deleted), aarch64-linux-musl",
     "Mac OS X, aarch64, '', aarch64-macos",
     "Mac OS X, x86_64, '', x86_64-macos",
+    "Windows 11, amd64, '', x86_64-windows-gnu",
   })
   void targetFollowsTheProcess(String system, String cpu, String mapped, String target) {
     assertEquals(target, Loader.target(system, cpu, "7f00-7f10 r-xp 0 08:01 7 " + mapped + "\n"));
@@ -79,8 +83,8 @@ class PackageTest {
 
   @ParameterizedTest
   @CsvSource({
-    "-Dos.name=Windows 11, WSL",
-    "-Dos.arch=sparc, no native library for sparc-linux",
+    "-Dos.name=AIX, but this is AIX",
+    "-Dos.arch=sparc, no native library for sparc-",
     "-Djava.io.tmpdir=/proc, -Dpawl.tmpdir",
   })
   void failureToLoadIsExplained(String option, String advice) throws Exception {
@@ -101,6 +105,7 @@ class PackageTest {
 
   @Test
   void childOfPawlRunNeedsNoFrameworkAndLittleMemory() throws Exception {
+    needsPosix("pawl run");
     assertThrows(IllegalStateException.class, Grant::fromEnv);
 
     String[] needed =
@@ -150,11 +155,17 @@ class PackageTest {
         .map(match -> match.group(1));
   }
 
+  private static String literal(String text) {
+    return '"' + text.replace("\\", "\\\\") + '"';
+  }
+
+  /** On Windows, this omits the example that fences a directory. */
   @Test
   void readmeCodeRuns() throws Exception {
     var imports = new StringBuilder();
     var body = new StringBuilder();
     readme("(?s)```java\n(?!public)(.*?)```")
+        .map(code -> WINDOWS ? code.replaceAll("(?s)locks[^\n]*of\\(reports.*", "") : code)
         .flatMap(String::lines)
         .forEach(line -> (line.startsWith("import ") ? imports : body).append(line + "\n"));
     String sqlite = "jdbc:sqlite:" + directory.resolve("shop.db");
@@ -167,9 +178,9 @@ class PackageTest {
                     }
                 }"""
             .formatted(imports, body)
-            .replace("\"file:\"", '"' + url("file") + '"')
-            .replace("\"reports\"", "\"" + directory.resolve("reports") + "\"")
-            .replace("jdbc:sqlite:shop.db", sqlite)
+            .replace("\"file:\"", literal(url("file")))
+            .replace("\"reports\"", literal(directory.resolve("reports").toString()))
+            .replace("\"jdbc:sqlite:shop.db\"", literal(sqlite))
             .replace("jdbc:postgresql:shop", JDBC_URL)
             .replace("redis://localhost", url("redis"));
 
@@ -291,6 +302,7 @@ class PackageTest {
                     System.out.println("still held");
                   }));
       if (args[1].equals("exit")) System.exit(0);
+      if (args[1].equals("throw")) throw new IllegalStateException();
     }
   }
 }

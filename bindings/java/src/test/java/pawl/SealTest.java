@@ -13,11 +13,13 @@ import java.util.List;
 import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.EnumSource;
+import org.sqlite.SQLiteDataSource;
 import pawl.shedlock.PawlLockProvider;
 
 /** The option withSeal on each form of locking. */
@@ -29,6 +31,8 @@ class SealTest {
   private final Client client = open(privateService());
   private final List<String> steps = new ArrayList<>();
   private final Store recorder = lock -> steps.add("seal");
+
+  private final SQLiteDataSource sqlite = new SQLiteDataSource();
 
   @TempDir Path directory;
 
@@ -43,6 +47,20 @@ class SealTest {
     ONCE,
     SHEDLOCK,
     LEAD
+  }
+
+  @BeforeEach
+  void installFence() throws SQLException {
+    if (!WINDOWS) return;
+    sqlite.setUrl("jdbc:sqlite:" + directory.resolve("fence.db"));
+    try (var db = sqlite.getConnection()) {
+      Fences.install(db);
+    }
+  }
+
+  /** Windows has no directory fences. */
+  private Store realStore() {
+    return WINDOWS ? Store.of(sqlite) : Store.of(directory);
   }
 
   @AfterEach
@@ -94,7 +112,7 @@ class SealTest {
   @ParameterizedTest
   @EnumSource
   void tieReleasesTheLockAndTheNextGrantSealsBeforeItsWork(Form form) throws Exception {
-    Store store = Store.of(directory);
+    Store store = realStore();
     assertThrows(StaleTokenException.class, () -> lockAndWork(form, twin(store), store));
     assertEquals(List.of(), client.inspect());
 
@@ -143,6 +161,7 @@ class SealTest {
 
   @Test
   void repeatedNameOrStoreIsSealedOnce() throws Exception {
+    needsPosix("path locks");
     var names = List.of(directory + "/a", directory + "/a", directory + "/./a");
     try (var files = new Client("file:")) {
       files.acquireAll(names, sealing(recorder).withSeal(recorder)).close();
@@ -160,9 +179,9 @@ class SealTest {
 
   @Test
   void reentrySealsOnceAndRefusesANewStore() {
-    FencedLock outer = client.reentrantLock(name, sealing(recorder, Store.of(directory)));
+    FencedLock outer = client.reentrantLock(name, sealing(recorder, realStore()));
     outer.lock();
-    client.reentrantLock(name, sealing(Store.of(directory), recorder)).lock();
+    client.reentrantLock(name, sealing(realStore(), recorder)).lock();
     assertEquals(List.of("seal"), steps);
 
     FencedLock other = client.reentrantLock(name, sealing(lock -> {}));
@@ -178,7 +197,7 @@ class SealTest {
         lock -> {
           throw new SQLException("the connection was refused", "08001");
         };
-    Store tie = twin(Store.of(directory));
+    Store tie = twin(realStore());
     Store successor =
         lock -> {
           lose(lock);
@@ -186,7 +205,7 @@ class SealTest {
         };
     var terms = new ArrayDeque<>(List.of(outage, tie, successor, successor, recorder));
     try (var log = new Log(name)) {
-      lockAndWork(Form.LEAD, lock -> terms.remove().seal(lock), Store.of(directory));
+      lockAndWork(Form.LEAD, lock -> terms.remove().seal(lock), realStore());
       assertEquals(1, log.count("WARNING the seal failed"));
     }
     assertEquals(List.of("seal", "work"), steps);
@@ -194,7 +213,7 @@ class SealTest {
 
   @Test
   void leaderEndsAfterThreeStaleSeals() {
-    Store store = Store.of(directory);
+    Store store = realStore();
     assertThrows(
         StaleTokenException.class, () -> lockAndWork(Form.LEAD, recorder, twin(store), store));
     assertEquals(List.of("seal", "seal", "seal"), steps);

@@ -2,6 +2,7 @@ package pawl;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.*;
+import static org.junit.jupiter.api.Assumptions.assumeFalse;
 
 import java.net.URI;
 import java.nio.file.Path;
@@ -19,8 +20,14 @@ import org.junit.jupiter.api.function.Executable;
 /** The servers that tools/bindings.sh starts. */
 final class Services {
   static final Duration LONG = Duration.ofMinutes(5);
+  static final boolean WINDOWS = System.getProperty("os.name").startsWith("Windows");
 
   private Services() {}
+
+  /** Skips the test on Windows. */
+  static void needsPosix(String what) {
+    assumeFalse(WINDOWS, "needs POSIX: " + what);
+  }
 
   static List<String> all() {
     return List.of("file", "redis", "redlock", "postgresql", "mysql", "etcd");
@@ -33,6 +40,7 @@ final class Services {
   }
 
   static Client open(String service) {
+    if (service.equals("mysql")) needsPosix("locks on MySQL");
     return new Client(url(service), new ClientOptions().withTtl(LONG).withLabel("junit"));
   }
 

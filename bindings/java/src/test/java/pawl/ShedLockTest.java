@@ -120,6 +120,7 @@ class ShedLockTest {
 
   @Test
   void taskFencesItsWritesWithItsLock(@TempDir Path directory) {
+    needsPosix("directory fences");
     try (var client = open("mem")) {
       Store store = Store.of(directory);
       Path file = directory.resolve("file");

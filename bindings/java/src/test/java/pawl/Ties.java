@@ -3,6 +3,7 @@ package pawl;
 import static org.junit.jupiter.api.Assertions.*;
 import static pawl.Services.*;
 
+import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
 import java.util.concurrent.ExecutionException;
@@ -12,9 +13,11 @@ import java.util.concurrent.FutureTask;
 final class Ties {
   private Ties() {}
 
-  /** Returns the form and the two URLs of each tie, with new services. */
+  /** Returns the form and the two URLs of each tie, with new services. See also common/wine.sh. */
   static List<String[]> list() throws Exception {
-    return run(System.getenv("PAWL_TIES"), "target").lines().map(line -> line.split("\t")).toList();
+    String ties = System.getenv("PAWL_TIES");
+    String text = WINDOWS ? Files.readString(Path.of(ties)) : run(ties, "target");
+    return text.lines().map(line -> line.split("\t")).toList();
   }
 
   static void check(Store store) throws Exception {
