@@ -60,6 +60,7 @@ nav:
       - docs/failures.md
   - Use:
       - docs/installing.md
+      - docs/windows.md
       - docs/upgrading.md
       - docs/fencing.md
       - docs/recipes.md

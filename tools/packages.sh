@@ -13,7 +13,7 @@ test_packages=("${server_packages[@]}" acl bats curl g++ iproute2 mandoc nutcrac
 
 # ./check adds these to one of the lists above.
 lint_packages=(clang-format-19 g++ python3-venv)
-slow_lint_packages=(clang-tidy-19 lua-check shellcheck)
+slow_lint_packages=(clang-19 clang-tidy-19 lua-check mingw-w64-x86-64-dev shellcheck)
 slow_packages=(pgpool2)
 full_packages=(chromium clang cmake doxygen fish galera-4 maven musl-tools prometheus
     prometheus-node-exporter runsc spin xz-utils zsh)

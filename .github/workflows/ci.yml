@@ -86,3 +86,24 @@ jobs:
           python3 -m venv build/venv
           build/venv/bin/pip install ./bindings/python
           echo "$URLS" | xargs build/venv/bin/python bindings/python/smoke.py
+
+  windows:
+    needs: linux
+    if: ${{ !cancelled() }}
+    runs-on: windows-2025
+    timeout-minutes: 30
+    defaults:
+      run: {shell: bash}
+    env: {PGUSER: postgres, PGPASSWORD: root} # of the runner's image
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-java@v5
+        with: {distribution: temurin, java-version: 21}
+      - uses: actions/download-artifact@v5
+        with: {name: dist, path: dist}
+      - name: Start PostgreSQL
+        shell: pwsh
+        run: Get-Service postgresql* | Set-Service -StartupType Manual -Status Running
+      - name: Use the released artifacts
+        run: |
+          tests/windows/use-here file: postgresql://127.0.0.1/postgres

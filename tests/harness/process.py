@@ -116,7 +116,9 @@ def spawn(*command, user=None, **options):
     """Start a command that the kernel kills when the calling thread ends."""
     identity = [f"--reuid={user}", f"--regid={user}", "--clear-groups"] if user else []
     command = ["setpriv", *identity, "--pdeathsig=KILL", *map(str, command)]
-    return subprocess.Popen(command, stdin=subprocess.DEVNULL, start_new_session=True, **options)
+    return subprocess.Popen(
+        command, start_new_session=True, **{"stdin": subprocess.DEVNULL} | options
+    )
 
 
 def background(*command, **options):

@@ -5,8 +5,9 @@ import os
 import subprocess
 from pathlib import Path
 
-from harness.process import SOURCE
-from harness.timing import PATIENCE
+from harness.libpawl import Error
+from harness.process import SOURCE, background
+from harness.timing import PATIENCE, readable
 
 BIN = SOURCE / "build-windows/bin"
 
@@ -17,13 +18,16 @@ def windows_path(path):
 
 def pawl_exe(*arguments, status=0, env=None):
     """Run pawl.exe, and return its standard output and error. `status` may be None for any."""
+    env = os.environ | (env or {})
+    if "PAWL_CONFIG" in env:
+        env["PAWL_CONFIG"] = windows_path(env["PAWL_CONFIG"])
     result = subprocess.run(
         ["wine", BIN / "pawl.exe", *map(str, arguments)],
         input=b"",
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         timeout=3 * PATIENCE,
-        env=os.environ | (env or {}),
+        env=env,
     )
     output = result.stdout.decode()
     assert status in (None, result.returncode), f"exit status {result.returncode}: {output}"
@@ -34,3 +38,47 @@ def pawl_exe(*arguments, status=0, env=None):
 def pawl_exe_json(subcommand, *arguments, **options):
     output = pawl_exe(subcommand, "--json", *arguments, **options)
     return [json.loads(line) for line in output.splitlines()]
+
+
+class Worker:
+    """A process that obeys the commands of worker.c."""
+
+    def __init__(self, url=None, language="c"):
+        runtimes = Path(os.environ["PAWL_WINDOWS"])
+        classes = f"{windows_path(BIN)};{windows_path(BIN / 'pawl.jar')}"
+        command = {
+            "c": [BIN / "worker.exe"],
+            "python": [runtimes / "python.exe", windows_path(BIN / "worker.py")],
+            "node": [runtimes / "node.exe", windows_path(BIN / "worker.js")],
+            "java": [runtimes / "Library/lib/jvm/bin/java.exe", "-Xint", "-cp", classes, "Worker"],
+        }[language]
+        pipe = subprocess.PIPE
+        self.process = background("wine", *command, stdin=pipe, stdout=pipe, stderr=pipe, bufsize=0)
+        if url:
+            self("open", url)
+
+    def send(self, command, argument=""):
+        self.process.stdin.write(f"{command} {argument}\n".encode())
+
+    def receive(self):
+        """Return the text of the next reply, or raise its error."""
+        assert readable([self.process.stdout], 5 * PATIENCE)
+        line = self.process.stdout.readline().decode()
+        assert line, self.process.stderr.read().decode()
+        code, _, text = line.rstrip("\r\n").partition(" ")
+        if code != "0":
+            raise Error.by_code.get(int(code), Error)(text)
+        return text
+
+    def __call__(self, command, argument=""):
+        self.send(command, argument)
+        return self.receive()
+
+    def cycle(self, name="n"):
+        token = int(self("acquire", name))
+        self("release")
+        return token
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()

@@ -21,7 +21,10 @@ HOST_SYMBOL = r"_?Py\w+|napi_\w+|node_api_\w+|uv_\w+"
 C_LIBRARY = (
     r"lib(c|m|dl|pthread|rt|resolv)\.so(\.\d)?|libc\.musl-\w+\.so\.1|ld-linux-[\w-]+\.so\.\d"
 )
-WINDOWS_LIBRARY = r"(?i)(api-ms-win-[\w-]+|advapi32|bcrypt|crypt32|kernel32|python3|secur32|shell32|user32|ws2_32)\.dll"
+WINDOWS_LIBRARY = (
+    r"(?i)(api-ms-win-[\w-]+|advapi32|bcrypt|crypt32|kernel32|python3|secur32|shell32|user32"
+    r"|ws2_32)\.dll"
+)
 OLDEST_GLIBC = (2, 28)
 
 

@@ -1,0 +1,18 @@
+import java.util.Scanner;
+import pawl.Client;
+import pawl.Held;
+
+/** The commands "open", "acquire" and "release" of worker.c. */
+class Worker {
+  public static void main(String[] arguments) throws InterruptedException {
+    Client client = null;
+    Held lock = null;
+    for (var input = new Scanner(System.in); input.hasNextLine(); ) {
+      String[] words = input.nextLine().split(" ");
+      if (words[0].equals("open")) client = new Client(words[1]);
+      if (words[0].equals("acquire")) lock = client.acquire(words[1]);
+      if (words[0].equals("release")) lock.close();
+      System.out.println("0 " + (words[0].equals("acquire") ? lock.token() : ""));
+    }
+  }
+}
