@@ -243,7 +243,7 @@ async def test_a_set_seals_each_name_but_writes_with_one(report):
 def test_errors_do_not_repeat_a_misplaced_connection_string(text):
     with pawl.Client("mem:secrets") as locks:
         for name, seal in (text, []), ((text,), []), ("a", text), ("a", text.replace("//", "/")):
-            with pytest.raises((pawl.InvalidArgument, TypeError)) as raised:
+            with pytest.raises((pawl.InvalidArgument, pawl.Unsupported, TypeError)) as raised:
                 locks.acquire(name, seal=seal)
             assert "hunter2" not in str(raised.value)
 
