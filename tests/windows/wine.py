@@ -53,7 +53,10 @@ class Worker:
             "java": [runtimes / "Library/lib/jvm/bin/java.exe", "-Xint", "-cp", classes, "Worker"],
         }[language]
         pipe = subprocess.PIPE
-        self.process = background("wine", *command, stdin=pipe, stdout=pipe, stderr=pipe, bufsize=0)
+        errors = subprocess.STDOUT if language == "python" else None  # In Wine 8, it needs a pipe.
+        self.process = background(
+            "wine", *command, stdin=pipe, stdout=pipe, stderr=errors, bufsize=0
+        )
         if url:
             self("open", url)
 
@@ -64,8 +67,9 @@ class Worker:
         """Return the text of the next reply, or raise its error."""
         assert readable([self.process.stdout], 5 * PATIENCE)
         line = self.process.stdout.readline().decode()
-        assert line, self.process.stderr.read().decode()
+        assert line, "the worker has ended"
         code, _, text = line.rstrip("\r\n").partition(" ")
+        assert code.isdigit(), line
         if code != "0":
             raise Error.by_code.get(int(code), Error)(text)
         return text

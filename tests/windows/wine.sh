@@ -17,9 +17,20 @@ use_microsoft_libc() { # DIRECTORY
     cp -u "$PAWL_WINDOWS"/{ucrtbase,vcruntime140,vcruntime140_1,msvcp140}.dll "$1"
 }
 
+# Python's platform.uname() would crash in the wbemprox of Wine 8.
 export PAWL_WINDOWS LC_ALL=C.UTF-8 WINEDEBUG=-all WINEPREFIX=$PWD/build-windows/prefix
-export WINEDLLOVERRIDES='mscoree,mshtml,winemenubuilder.exe=;ucrtbase=n,b'
+export WINEDLLOVERRIDES='mscoree,mshtml,wbemprox,winemenubuilder.exe=;ucrtbase=n,b'
 export WINEPATH="Z:$PAWL_WINDOWS;Z:$PAWL_WINDOWS/Library/bin;Z:$PAWL_WINDOWS/Library/lib/jvm/bin"
+
+# Debian's Wine finds its server through TMPDIR, which the tests change. A second server would not
+# see the locks of the first.
+mkdir -p build-windows/{path,tmp}
+for program in wine wineserver; do
+    printf '#!/bin/bash\nTMPDIR=%q exec %q "$@"\n' "$PWD/build-windows/tmp" \
+        "$(PATH=${PATH#"$PWD/build-windows/path:"} command -v $program)" >build-windows/path/$program
+    chmod +x build-windows/path/$program
+done
+PATH=$PWD/build-windows/path:$PATH
 
 # Starts Wine's services, which would otherwise inherit the output of the first test. They get a
 # user whose name has a space and a letter that is not ASCII.
@@ -29,6 +40,21 @@ start_wine() {
     use_microsoft_libc "$PAWL_WINDOWS/Library/lib/jvm/bin"
     wineserver --persistent
     wine winecfg -v win10
-} </dev/null >/dev/null 2>&1
+    add_process_prng
+} </dev/null >build-windows/wine.log 2>&1
+
+# Programs in Rust and Go, such as mypy's parser and esbuild, need a function that Wine 8 lacks. Its
+# predecessor, RtlGenRandom, does the same.
+add_process_prng() {
+    local library=$WINEPREFIX/drive_c/windows/system32/bcryptprimitives.dll
+    [ ! -e "$library" ] || return 0
+    cat >build-windows/random.c <<'END'
+unsigned char SystemFunction036(void *buffer, unsigned long size);
+__declspec(dllexport) int ProcessPrng(void *buffer, unsigned long size) {
+    return SystemFunction036(buffer, size);
+}
+END
+    build-release/x86_64-windows-gnu/bin/cc -shared build-windows/random.c -ladvapi32 -o "$library"
+}
 
 stop_wine() { wineserver --kill || true; }
