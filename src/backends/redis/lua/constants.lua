@@ -21,14 +21,14 @@
 --@define PREFIX_PATTERN '^(.*)%' + IDENTITY_TAG
 
 -- The grant of a group of readers. See group.lua.
---@define GROUP_FORMAT '%s:' + GROUP_MARK + '%016d'
+--@define GROUP_FORMAT '%s:' + GROUP_MARK + '%016.0f'
 --@define GROUP_PATTERN '^%d+:' + GROUP_MARK + '(' + '%d' * 16 + ')'
 
 -- The value of the identity key. See counter.lua.
---@define CLOCK_STATE_FORMAT 'clock %016d %016d'
+--@define CLOCK_STATE_FORMAT 'clock %016.0f %016.0f'
 --@define CLOCK_STATE_PATTERN '^clock (%d+) (%d+)$'
 --@define EMPTY_CLOCK_STATE 'clock 0 0'
---@define IDENTITY_FORMAT '%s %s %016d %s'
+--@define IDENTITY_FORMAT '%s %s %016.0f %s'
 --@define IDENTITY_PATTERN '^(%x+) (%x+) (%d+) (%-?%d+)$'
 
 -- Text in INFO.
@@ -38,7 +38,9 @@
 --@define INFO_NOT_PROMOTED 'master_replid2:' + '0' * RESP_SERVER_ID_LEN
 --@define INFO_PROMOTION_PATTERN 'master_replid2:(%x+).-second_repl_offset:(%-?%d+)'
 
---@define TOKEN_FORMAT '%016d'
+-- The scripts format numbers as floats, which are exact up to 2^53. Lua's integer format has only
+-- 32 bits on Windows, where fakeredis may run them.
+--@define TOKEN_FORMAT '%016.0f'
 --@define NO_TOKEN '0' * RESP_TOKEN_LEN
 --@define FAR_FUTURE_MS 10 ** RESP_TIME_LEN
 --@define US_PER_S 1000000

@@ -11,5 +11,5 @@ if token == 1 then redis.pcall('DEL', counter_key) end -- INCR created the key.
 if type(token) ~= 'number' or token <= MIN_SEEDED_TOKEN or token + n_tokens - 1 > TOKEN_MAX then
   token = nil
 elseif n_tokens > 1 then
-  redis.call('SET', counter_key, string.format('%d', token + n_tokens - 1))
+  redis.call('SET', counter_key, string.format('%.0f', token + n_tokens - 1))
 end

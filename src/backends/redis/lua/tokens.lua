@@ -39,9 +39,9 @@ end
 
 local now_us = read_clock()
 return {
-  string.format('%d', math.max(counter.last, counter.since)),
-  string.format('%d', counter.since),
+  string.format('%.0f', math.max(counter.last, counter.since)),
+  string.format('%.0f', counter.since),
   counter.rule and describe(counter) or '',
   describe(identity),
-  string.format('%d', now_us),
+  string.format('%.0f', now_us),
 }
