@@ -220,7 +220,7 @@ def headers_stand_alone(root):
     compilers = (("cc", "c", "-std=gnu11", ALL), ("g++", "c++", "-std=c++11", ("include",)))
     for compiler, language, standard, directories in compilers:
         for path in files(root, directories, (".h",)):
-            if ("headers_stand_alone", path) in EXCEPTIONS:
+            if ("headers_stand_alone", path) in EXCEPTIONS or "/windows/" in path:
                 continue
             done = subprocess.run(
                 [
@@ -321,7 +321,7 @@ def every_test_is_registered(root):
     """every C test file is named in the meson.build of its directory"""
     for path in files(root, ("tests",), (".c",)):
         directory, name = os.path.split(path)
-        if directory == "tests/c/lib":
+        if directory == "tests/c/lib" or "/windows" in path:  # see tests/windows/build
             continue
         build = (
             read(root, f"{directory}/meson.build")
