@@ -33,7 +33,7 @@ def clock_counts_sleep():
         counted, passed = remaining - lock.remaining, time.time() - start
     assert passed > 60, "too little time has passed; try again"
     assert counted > passed - 5, f"the clock counted only {counted:.0f} s of {passed:.0f} s"
-    return f"{counted:.0f} s of {passed:.0f} s; repeat it with hibernation and a paused virtual machine"
+    return f"{counted:.0f} s of {passed:.0f} s; also try hibernation"
 
 
 def killed_holder_frees_its_lock():
