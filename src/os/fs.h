@@ -12,6 +12,10 @@ bool fs_is_path(const char *name);
 /* Whether a path starts like C:\ or C:/ on a system with drives. */
 bool fs_has_drive(const char *path);
 
+/* Returns PAWL_EINVALID for a path such as /etc/ssl on a system with drives. Any user can create it
+ * there. Call this before another library reads the file. `path` may be NULL. */
+int fs_check_drive(const char *setting, const char *path, pawl_error *error);
+
 /* Returns the part of `path` after its last slash. */
 const char *fs_last_component(const char *path);
 

@@ -23,9 +23,10 @@ def test_administrative_subcommands(backend):
     assert len(pawl_exe_json("ls", "-u", url)) == 1
     assert pawl_exe_json("doctor", url, status=None)
     assert int(pawl_exe_json("token", "show", url)[0]["last"]) >= lock.token
-    pawl_exe("break", "-u", url, name)
-    with pytest.raises(Lost):
-        lock.verify()
+    if backend != "redlock":  # It cannot break a lock.
+        pawl_exe("break", "-u", url, name)
+        with pytest.raises(Lost):
+            lock.verify()
 
 
 def test_sentinel():
@@ -81,9 +82,20 @@ def test_no_file_is_read_from_the_root_of_a_drive(directory, monkeypatch):
         worker("open", f"redis://127.0.0.1?password-file={directory}/secret")
     worker("open", f"redis://127.0.0.1?password-file=Z:{directory}/secret")
 
+    for key in "passfile", "sslrootcert":
+        with pytest.raises(Invalid, match=f"{key}: .* needs a drive"):
+            worker("open", f"postgresql://127.0.0.1/db?sslmode=require&{key}=/etc/a")
+    for name, url in [
+        ("PGSERVICEFILE", "postgresql://127.0.0.1/db"),
+        ("SSL_CERT_DIR", "postgresql://127.0.0.1/db?sslmode=verify-full"),
+        ("SSL_CERT_FILE", Redis().url.replace("redis:", "rediss:")),
+    ]:
+        assert f"{name}: on Windows" in pawl_exe("ls", "-u", url, status=125, env={name: "/etc/a"})
+    assert "PAWL_CONFIG: on Windows" in pawl_exe("ls", status=125, env={"PAWL_CONFIG": "\\a"})
+
     monkeypatch.delenv("PAWL_CONFIG")
     error = pawl_exe("ls", "-u", "@absent", status=125)
-    assert error.endswith(" in C:\\users\\Zoë Müller\\.config\\pawl\\config\n")
+    assert error.endswith(" in C:\\users\\Zoë Łukasz\\.config\\pawl\\config\n")
 
 
 def test_configuration_with_a_password_must_be_private():

@@ -36,7 +36,7 @@ def test_lock_and_record_end_with_their_process():
     name = "rapport 日本語/é?*"
     holder, waiter = Worker(URL), Worker(URL)
     token = holder("acquire", name)
-    with pytest.raises(Busy, match="worker.exe .*Zoë Müller"):
+    with pytest.raises(Busy, match="worker.exe .*Zoë Łukasz"):
         waiter("try", name)
 
     waiter.send("acquire", name)
@@ -73,7 +73,7 @@ def test_starving_waiter_gets_the_next_turn():
 def test_record_that_a_power_failure_has_left_is_removed():
     holder = Worker(URL)
     holder("acquire", "n")
-    (record,) = Path().glob(".pawl.holder.*")
+    (record,) = Path().glob(".pawl.record.*")
     content = record.read_bytes()
     holder("release")
 
@@ -196,7 +196,7 @@ def test_path_locks_are_refused_in_every_spelling():
         with pytest.raises(Unsupported, match="no path locks on Windows; use a plain name"):
             worker("try", name)
     worker.cycle("a:1/b")
-    assert "C:\\users\\Zoë Müller\\.local\\state\\pawl" in pawl_exe("doctor")
+    assert "C:\\users\\Zoë Łukasz\\.local\\state\\pawl" in pawl_exe("doctor")
 
 
 def test_doctor_warns_if_all_users_can_write(directory):

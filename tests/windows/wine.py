@@ -18,16 +18,16 @@ def windows_path(path):
 
 def pawl_exe(*arguments, status=0, env=None):
     """Run pawl.exe, and return its standard output and error. `status` may be None for any."""
-    env = os.environ | (env or {})
-    if "PAWL_CONFIG" in env:
-        env["PAWL_CONFIG"] = windows_path(env["PAWL_CONFIG"])
+    inherited = dict(os.environ)
+    if "PAWL_CONFIG" in inherited:
+        inherited["PAWL_CONFIG"] = windows_path(inherited["PAWL_CONFIG"])
     result = subprocess.run(
         ["wine", BIN / "pawl.exe", *map(str, arguments)],
         input=b"",
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         timeout=3 * PATIENCE,
-        env=env,
+        env=inherited | (env or {}),
     )
     output = result.stdout.decode()
     assert status in (None, result.returncode), f"exit status {result.returncode}: {output}"

@@ -20,6 +20,7 @@ use_microsoft_libc() { # DIRECTORY
 # Python's platform.uname() would crash in the wbemprox of Wine 8.
 export PAWL_WINDOWS LC_ALL=C.UTF-8 WINEDEBUG=-all WINEPREFIX=$PWD/build-windows/prefix
 export WINEDLLOVERRIDES='mscoree,mshtml,wbemprox,winemenubuilder.exe=;ucrtbase=n,b'
+unset SSL_CERT_FILE SSL_CERT_DIR # These are paths of Linux, which pawl refuses.
 export WINEPATH="Z:$PAWL_WINDOWS;Z:$PAWL_WINDOWS/Library/bin;Z:$PAWL_WINDOWS/Library/lib/jvm/bin"
 
 # Debian's Wine finds its server through TMPDIR, which the tests change. A second server would not
@@ -33,9 +34,9 @@ done
 PATH=$PWD/build-windows/path:$PATH
 
 # Starts Wine's services, which would otherwise inherit the output of the first test. They get a
-# user whose name has a space and a letter that is not ASCII.
+# user whose name has a space and a letter that is outside the ANSI code page.
 start_wine() {
-    export USER='Zoë Müller'
+    export USER='Zoë Łukasz'
     mkdir -p "$WINEPREFIX"
     use_microsoft_libc "$PAWL_WINDOWS/Library/lib/jvm/bin"
     wineserver --persistent

@@ -77,6 +77,16 @@ test('process.exit in an exit listener releases the locks', async (t) => {
   await until(() => isFree(client, name));
 });
 
+test('a library that bypasses the exit hooks still releases the locks', async (t) => {
+  const [client, name] = [open(t), unique()];
+  await runProgram(`
+    const { emit, reallyExit } = process;
+    const { Client } = require('pawl-lock');
+    Object.assign(process, { emit, reallyExit });
+    new Client('${urls.redis}', { ttl: ${HOUR} }).acquire('${name}').then(() => process.exit());`);
+  await until(() => isFree(client, name));
+});
+
 test('process.exit releases the locks of worker threads', async (t) => {
   const [client, name] = [open(t), unique()];
   const code = `

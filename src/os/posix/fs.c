@@ -18,6 +18,13 @@ bool fs_has_drive(const char *path) {
     return false;
 }
 
+int fs_check_drive(const char *setting, const char *path, pawl_error *error) {
+    (void)setting;
+    (void)path;
+    (void)error;
+    return PAWL_OK;
+}
+
 const char *fs_last_component(const char *path) {
     const char *slash = strrchr(path, '/');
     return slash ? slash + 1 : path;

@@ -10,6 +10,12 @@ bool fs_has_drive(const char *path) {
     return letter >= 'a' && letter <= 'z' && path[1] == ':' && (path[2] == '/' || path[2] == '\\');
 }
 
+int fs_check_drive(const char *setting, const char *path, pawl_error *error) {
+    wchar_t wide[PATH_MAX];
+    if (!path || !*path || wide_path(path, wide) || errno != ENODRIVE) return PAWL_OK;
+    return error_errno(error, PAWL_EINVALID, NULL, "cannot use the path in %s", setting);
+}
+
 const char *fs_last_component(const char *path) {
     const char *last = path;
     for (; *path; path++)

@@ -31,6 +31,7 @@ struct backend_conn {
     HANDLE pin;  /* of the directory, so that it cannot be renamed */
     HANDLE file; /* for the counter, and to identify the lock file */
     bool has_issued;
+    _Atomic int64_t intact_until_ns; /* see is_intact */
     char path[PATH_MAX - FILE_NAME_SIZE];
 };
 
@@ -79,8 +80,14 @@ enum op_result counter_get_or_advance(struct backend_conn *conn, bool advance, u
 HANDLE record_create(const struct backend_conn *conn, const struct lock_request *request,
                      uint64_t token);
 
-/* Lists the records of `name`, or all if it is NULL. With `slots`, adds those of NAME#N. */
-bool records_list(const struct backend_conn *conn, const char *name, bool slots,
+enum record_scope {
+    RECORDS_ALL, /* holders and waiters */
+    RECORDS_HOLDERS,
+    RECORDS_SLOTS /* the holders of NAME and of each NAME#N */
+};
+
+/* Lists the records of `name`, or of all locks if it is NULL. */
+bool records_list(const struct backend_conn *conn, const char *name, enum record_scope scope,
                   lock_record_fn *callback, void *data);
 
 period_fn records_update_period;

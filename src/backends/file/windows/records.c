@@ -10,8 +10,9 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-/* The slots of a semaphore share this prefix, so that one search finds them all. */
-#define RECORD_PREFIX ".pawl.holder.%016" PRIx64 "."
+/* The slots of a semaphore share this prefix, so that one search finds them all. "holder" or
+ * "waiter" follows, so that a waiter need not read the records of the others. */
+#define RECORD_PREFIX ".pawl.record.%016" PRIx64 "."
 #define SHARE_ALL (FILE_SHARE_READ | FILE_SHARE_WRITE | FILE_SHARE_DELETE)
 
 struct record {
@@ -34,12 +35,14 @@ HANDLE record_create(const struct backend_conn *conn, const struct lock_request 
         snprintf(record.holder_info, sizeof record.holder_info, "%s", request->holder_info);
 
     char name[FILE_NAME_SIZE];
-    snprintf(name, sizeof name, RECORD_PREFIX "%" PRIx64, family_of(request->name),
-             random_between(0, INT64_MAX));
+    snprintf(name, sizeof name, RECORD_PREFIX "%s.%" PRIx64, family_of(request->name),
+             token ? "holder" : "waiter", random_between(0, INT64_MAX));
     HANDLE file =
         directory_open_file(conn, name, FILE_FLAG_DELETE_ON_CLOSE | FILE_ATTRIBUTE_TEMPORARY);
-    if (file) data_write(file, &record, sizeof record);
-    return file;
+    if (!file || data_write(file, &record, sizeof record)) return file;
+
+    CloseHandle(file);
+    return NULL;
 }
 
 /* --- listing --- */
@@ -77,13 +80,15 @@ static bool make_room(struct records *records) {
     return larger;
 }
 
-static bool find_records(const struct backend_conn *conn, const char *name, struct records *ret) {
+static bool find_records(const struct backend_conn *conn, const char *name, enum record_scope scope,
+                         struct records *ret) {
     char pattern[PATH_MAX];
     wchar_t wide[PATH_MAX];
     if (name)
-        snprintf(pattern, sizeof pattern, "%s\\" RECORD_PREFIX "*", conn->path, family_of(name));
+        snprintf(pattern, sizeof pattern, "%s\\" RECORD_PREFIX "%s*", conn->path, family_of(name),
+                 scope == RECORDS_ALL ? "" : "holder");
     else
-        snprintf(pattern, sizeof pattern, "%s\\.pawl.holder.*", conn->path);
+        snprintf(pattern, sizeof pattern, "%s\\.pawl.record.*", conn->path);
     if (!wide_path(pattern, wide)) return false;
 
     WIN32_FIND_DATAW found;
@@ -110,16 +115,16 @@ static int compare_records(const void *a, const void *b) {
     return order ? order : (left->since_ms > right->since_ms) - (left->since_ms < right->since_ms);
 }
 
-bool records_list(const struct backend_conn *conn, const char *name, bool slots,
+bool records_list(const struct backend_conn *conn, const char *name, enum record_scope scope,
                   lock_record_fn *callback, void *data) {
     struct records records = {0};
-    bool ok = find_records(conn, name, &records);
+    bool ok = find_records(conn, name, scope, &records);
     if (records.n) qsort(records.items, records.n, sizeof *records.items, compare_records);
 
     int position = 0;
     for (size_t i = 0; ok && i < records.n; i++) {
         const struct record *record = &records.items[i];
-        if (name && !slots && strcmp(name, record->name) != 0) continue;
+        if (name && scope != RECORDS_SLOTS && strcmp(name, record->name) != 0) continue;
         if (i > 0 && strcmp(record[-1].name, record->name) != 0) position = 0;
 
         struct lock_record entry = {.name = record->name,
