@@ -3,10 +3,11 @@
 import os
 import time
 from pathlib import Path
+from subprocess import PIPE, STDOUT
 
 import pytest
 from harness.libpawl import Client, Invalid, Lost
-from harness.process import SOURCE, background, run
+from harness.process import SOURCE, background
 from harness.servers import BACKENDS, Redis, Sentinel
 from harness.timing import readable
 from windows.wine import BIN, Worker, pawl_exe, pawl_exe_json, windows_path
@@ -45,7 +46,7 @@ def test_watch_polls_at_its_interval(monkeypatch):
     server = Redis()
     monkeypatch.delenv("PAWL_CONFIG")
     watch = background(
-        "wine", BIN / "pawl.exe", "watch", "--interval=1h", "-u", server.url, "n", stdout=-1
+        "wine", BIN / "pawl.exe", "watch", "--interval=1h", "-u", server.url, "n", stdout=PIPE
     )
     assert readable([watch.stdout], 60)
     before = server("INFO")["total_commands_processed"]
@@ -139,5 +140,9 @@ def test_script_for_real_machines_runs():
         SOURCE / "tests/windows/check_machine.py",
     )
     environment = os.environ | {"PYTHONPATH": windows_path(BIN)}
-    output = run("wine", python, windows_path(script), "--no-sleep", Redis().url, env=environment)
-    assert output.count("ok      ") == 5
+    arguments = windows_path(script), "--no-sleep", Redis().url
+    process = background("wine", python, *arguments, env=environment, stdout=PIPE, stderr=STDOUT)
+
+    # A service that Wine starts on demand keeps the pipe open.
+    assert process.wait(300) == 0
+    assert process.stdout.read1().count(b"ok      ") == 5
