@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 from harness.command import pawl
 from harness.libpawl import Busy, Denied, Invalid, Lost, Unsafe, Unsupported
-from harness.process import defer, run
 from harness.timing import wait_until
 from windows.wine import Worker, pawl_exe, pawl_exe_json, windows_path
 
@@ -180,12 +179,8 @@ def test_other_directories_are_refused():
         worker.cycle()
 
 
-@pytest.mark.parametrize("letter, kind", [("n", "network"), ("r", "floppy")])
-def test_network_and_removable_drives_are_refused(directory, letter, kind):
-    drive = Path(os.environ["WINEPREFIX"], f"dosdevices/{letter}:")
-    drive.symlink_to(directory)
-    defer(drive.unlink)
-    run("wine", "reg", "add", r"HKLM\Software\Wine\Drives", "/f", "/v", f"{letter}:", "/d", kind)
+@pytest.mark.parametrize("letter", "nr")  # see wine.sh
+def test_network_and_removable_drives_are_refused(letter):
     with pytest.raises(Unsafe, match="fixed local drive"):
         Worker(f"file:{letter}:/").cycle()
 

@@ -39,10 +39,19 @@ start_wine() {
     export USER='Zoë Łukasz'
     mkdir -p "$WINEPREFIX"
     use_microsoft_libc "$PAWL_WINDOWS/Library/lib/jvm/bin"
-    wineserver --persistent
     wine winecfg -v win10
+    add_drive n network
+    add_drive r floppy
+    wineserver --kill && wineserver --wait # It reads the drives only when it starts.
+    wineserver --persistent
+    wine cmd /c exit
     add_process_prng
 } </dev/null >build-windows/wine.log 2>&1
+
+add_drive() { # LETTER TYPE
+    ln -sfn "$PWD/build-windows/tmp" "$WINEPREFIX/dosdevices/$1:"
+    wine reg add 'HKLM\Software\Wine\Drives' /f /v "$1:" /d "$2"
+}
 
 # Programs in Rust and Go, such as mypy's parser and esbuild, need a function that Wine 8 lacks. Its
 # predecessor, RtlGenRandom, does the same.
