@@ -1,11 +1,18 @@
 """The unit tests and the contract suite, compiled for Windows."""
 
 import pytest
-from c.contract.test_contract import SERVERS
+from c.contract.test_contract import SERVERS, Kubernetes
 from harness.programs import run_tap
 from windows.wine import BIN
 
+
+class KubernetesWithDrives(Kubernetes):
+    def url(self, case):
+        return super().url(case).replace("=/", "=Z:/")
+
+
 FIXTURES = {name: fixture for (name, _), fixture in SERVERS.items() if name != "mysql"}
+FIXTURES["kubernetes"] = KubernetesWithDrives
 both_programs = pytest.mark.parametrize("program", ["calls", "contract"])
 
 
