@@ -22,7 +22,7 @@ import sqlalchemy
 from libraries import COMBINATIONS, LIBRARIES, Database, Library, finish
 from sqlalchemy import orm
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
-from support import README, REDIS, grant
+from support import README, REDIS, WINDOWS, grant
 
 import pawl
 
@@ -718,7 +718,7 @@ def guide_for(tool):
 
 
 def assert_installed(database):
-    if database.dialect != "sqlite":
+    if database.dialect == "postgresql" or (database.dialect == "mysql" and not WINDOWS):
         with pawl.Client(str(database)) as locks:
             assert locks.once("a", 3600, lambda lock, period: None)
 
