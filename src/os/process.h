@@ -15,8 +15,8 @@ const char *process_name(void);
 void process_host_name(char *ret, size_t size);
 void process_user_name(char *ret, size_t size);
 
-/* Like getenv(3). A set-user-ID or set-group-ID program gets NULL, because its caller must not
- * choose whom it trusts. */
+/* Like getenv(3). A program that is set-user-ID or set-group-ID, or has file capabilities, gets
+ * NULL, because its caller must not choose whom it trusts. */
 const char *process_getenv(const char *name);
 
 /* Like pthread_atfork(3). Does nothing on a system without fork. */

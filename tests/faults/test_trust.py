@@ -6,6 +6,7 @@ import ctypes
 import os
 import shutil
 import socket
+import ssl
 import sys
 import threading
 from pathlib import Path
@@ -15,6 +16,7 @@ from harness.command import doctor_problems, pawl
 from harness.impostors import (
     LOGIN,
     PASSWORD,
+    THREE,
     HTTPRedirector,
     Impostor,
     RedisRedirector,
@@ -72,6 +74,8 @@ VERIFYING = {
     "postgresql": f"postgresql://{LOGIN}/app?sslmode=verify-full&sslrootcert=private.crt",
     "mysql": f"mysql://{LOGIN}/app?ssl-ca=private.crt",
     "etcd": f"etcds://{LOGIN}?cacert=private.crt",
+    "redlock": f"redlocks://{THREE}?cacert=private.crt",
+    "kubernetes": f"kubernetes://:{PASSWORD}@localhost:PORT/default?cacert=private.crt",
 }
 OWN_TLS = {
     "redis": f"rediss://{LOGIN}",
@@ -81,53 +85,64 @@ OWN_TLS = {
 same_files = pytest.mark.xdist_group("impostors")
 
 
-def url_of(impostor, url):
-    return url.replace("PORT", str(impostor.ports[0]))
-
-
 def client_of(impostor, url):
-    return Client(url_of(impostor, url))
+    return Client(impostor.fill_in(url))
 
 
 # Guarantees: all-33
 @same_files
 @pytest.mark.backends(*VERIFYING)
 def test_used_client_trusts_no_other_host_at_the_same_address(backend, files):
+    def is_refused_after_contact(host):
+        was_contacted = impostor.was_contacted
+        assert not hears(impostor, client), host
+        return was_contacted
+
     impostor = impostor_for(backend, "genuine")
     client = client_of(impostor, VERIFYING[backend])
     for host in "genuine", "wrong-name", "self-signed", "no-tls", "genuine", "expired":
         impostor.pose_as(host)
         impostor.take_heard()  # from a connection that began before the change
-        if host == "genuine":  # A call can get the error of such a connection.
+        impostor.was_contacted = False
+
+        # A call can get the error of such a connection, or come before the client connects again.
+        if host == "genuine":
             wait_until(lambda: hears(impostor, client))
         else:
-            assert not any(hears(impostor, client) for _ in range(2)), host
+            wait_until(lambda: is_refused_after_contact(host))
 
 
-PERMISSIVE_OPENSSL = """
+OPENSSL_POLICY = """
 openssl_conf = init
 [init]
 ssl_conf = ssl
 [ssl]
 system_default = defaults
 [defaults]
-MinProtocol = TLSv1
+MinProtocol = {}
 CipherString = DEFAULT@SECLEVEL=0
 """
 
 
 # Guarantees: all-34
 @same_files
-@pytest.mark.backends(*VERIFYING)
-def test_url_trusts_no_old_tls_even_if_openssl_allows_it(backend, files, monkeypatch):
-    Path("openssl.cnf").write_text(PERMISSIVE_OPENSSL)
+@pytest.mark.parametrize(
+    "backend, policy, too_old",
+    [(backend, "TLSv1", ssl.TLSVersion.TLSv1_1) for backend in VERIFYING]
+    # libpq replaces OpenSSL's minimum with ssl_min_protocol_version.
+    + [(name, "TLSv1.3", ssl.TLSVersion.TLSv1_2) for name in VERIFYING if name != "postgresql"],
+)
+def test_url_trusts_no_tls_below_its_own_minimum_or_that_of_openssl(
+    backend, policy, too_old, files, monkeypatch
+):
+    Path("openssl.cnf").write_text(OPENSSL_POLICY.format(policy))
     monkeypatch.setenv("OPENSSL_CONF", "openssl.cnf")
     impostor = impostor_for(backend, "genuine")
-    url = url_of(impostor, VERIFYING[backend])
+    url = impostor.fill_in(VERIFYING[backend])
     pawl("who", "-u", url, "job", status=None)
     assert impostor.take_heard()
 
-    impostor.use_old_tls()
+    impostor.limit_tls(too_old)
     error = pawl("who", "-u", url, "job", status=None)
     assert not impostor.take_heard()
     assert "protocol" in error
@@ -198,8 +213,10 @@ def test_caller_of_a_privileged_program_does_not_choose_the_authority(
 
 
 # Takes libpawl, a URL and a directory to enter. Prints the error code of an attempt to connect.
+# Like many privileged programs, it first makes its real ID equal to its effective one.
 CONNECT = """
 import ctypes, os, sys
+os.setgid(os.getegid())
 library, client = ctypes.CDLL(sys.argv[1]), ctypes.c_void_p()
 os.chdir(sys.argv[3])
 code = library.pawl_open(sys.argv[2].encode(), None, ctypes.byref(client), None)
@@ -215,14 +232,14 @@ def connect_in_new_program(library, url, directory=".", prefix=()):
 
 @same_files
 @needs_root
-@pytest.mark.backends("redis")
+@pytest.mark.backends("redis", "mysql")
 @pytest.mark.parametrize("variable", ["SSL_CERT_FILE", "SSL_CERT_DIR"])
-def test_caller_of_a_privileged_program_does_not_choose_the_authority_of_openssl(
+def test_caller_does_not_choose_the_authority_after_the_program_has_made_its_ids_equal(
     backend, variable, files, monkeypatch
 ):
-    """OpenSSL reads these variables itself. It notices only privileges that an exec has found."""
+    """For Redis, OpenSSL reads these variables itself."""
     impostor = impostor_trusted_through(variable, backend, monkeypatch)
-    url = url_of(impostor, OWN_TLS[backend])
+    url = impostor.fill_in(OWN_TLS.get(backend, f"mysql://{LOGIN}/app?ssl=true"))
     for real_id in 0, NOBODY:
         prefix = "setpriv", f"--rgid={real_id}", "--keep-groups"
         assert connect_in_new_program(BUILD / "src/libpawl.so", url, prefix=prefix)

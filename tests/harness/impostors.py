@@ -242,12 +242,18 @@ class Impostor:
             context.set_alpn_protocols(["h2", "postgresql"])
         self._context = context
 
-    def use_old_tls(self):
-        """Offer nothing above TLS 1.1."""
+    def fill_in(self, url):
+        """Replace each PORT with another port of this host."""
+        for port in self.ports:
+            url = url.replace("PORT", str(port), 1)
+        return url
+
+    def limit_tls(self, newest):
+        """Offer no version of TLS above this one."""
         self._context.set_ciphers("DEFAULT@SECLEVEL=0")
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
             self._context.minimum_version = ssl.TLSVersion.TLSv1
-            self._context.maximum_version = ssl.TLSVersion.TLSv1_1
+            self._context.maximum_version = newest
 
     def take_heard(self):
         """Return and forget `heard`, once the connections of a client that has failed are over."""
@@ -425,11 +431,7 @@ def check_trust(backend, connect):
 
             for name in ["self-signed"] if trusted is INVALID else HOSTS:
                 host = hosts[name]
-                url = (start + end).rstrip("?&")
-                for port in host.ports:
-                    url = url.replace("PORT", str(port), 1)
-
-                error = connect(url, variables)
+                error = connect(host.fill_in(start + end).rstrip("?&"), variables)
                 if problem := judge(backend, trusted, name, host.take_heard(), error):
                     failures.append(f"{start}{row} and the host {name}: {problem}: {error}")
 

@@ -1,6 +1,7 @@
 #include "os/process.h"
 #include "os/posix/layer.h"
 #include <errno.h>
+#include <sys/auxv.h>
 #include <sys/mman.h>
 
 /* The kernel zeroes this page even after a raw clone(2), which runs no fork handlers. */
@@ -12,6 +13,10 @@ struct process_cache *process_new_cache(void) {
 
     munmap(page, sizeof(struct process_cache));
     return NULL;
+}
+
+bool process_started_privileged(void) {
+    return getauxval(AT_SECURE) != 0;
 }
 
 const char *process_name(void) {

@@ -3,6 +3,10 @@
 #include <errno.h>
 #include <pthread.h>
 #include <stdlib.h>
+#include <unistd.h>
+#ifndef __APPLE__
+#include <sys/auxv.h>
+#endif
 
 static struct process_cache cache;
 
@@ -12,6 +16,14 @@ static void reset_in_child(void) {
 
 struct process_cache *process_new_cache(void) {
     return pthread_atfork(NULL, NULL, reset_in_child) == 0 ? &cache : NULL;
+}
+
+bool process_started_privileged(void) {
+#ifdef __APPLE__
+    return issetugid() != 0;
+#else
+    return getauxval(AT_SECURE) != 0;
+#endif
 }
 
 const char *process_name(void) {

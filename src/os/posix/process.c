@@ -39,7 +39,8 @@ void process_user_name(char *ret, size_t size) {
 }
 
 const char *process_getenv(const char *name) {
-    return getuid() == geteuid() && getgid() == getegid() ? getenv(name) : NULL;
+    bool ids_differ = getuid() != geteuid() || getgid() != getegid();
+    return ids_differ || process_started_privileged() ? NULL : getenv(name);
 }
 
 void process_on_fork(void (*before)(void), void (*in_parent)(void), void (*in_child)(void)) {
