@@ -5,6 +5,7 @@ bench_deps = [base_dep, libpawl_dep, threads, cc.find_library('m')]
 executable(
   'pawl-bench',
   '../../cli/common/secrets.c',
+  cli_output,
   'callers.c',
   'contended.c',
   'driver.c',

@@ -20,15 +20,6 @@ int report_fence(int code, const char *name, const pawl_error *error) {
     return code ? log_pawl_error(name, error) : 0;
 }
 
-#ifdef _WIN32
-int cmd_fence_write(int argc, char **argv) {
-    (void)argc;
-    (void)argv;
-    pawl_error error = PAWL_ERROR_INIT;
-    return report_fence(pawl_draft_open(NULL, NULL, NULL, NULL, &error), NULL, &error);
-}
-#endif
-
 #ifdef PORTABLE_LAYER
 int cmd_fence_exec(int argc, char **argv) {
     (void)argc;

@@ -3,6 +3,7 @@
 #include "base/redact.h"
 #include "base/ticket.h"
 #include "base/url.h"
+#include "cli/common/system.h"
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -33,21 +34,16 @@ static bool save_and_overwrite(char *text, const char *redacted) {
     return true;
 }
 
-#ifdef _WIN32
-/* The command starts no program there, and other users cannot read its environment. */
-static bool hide_environment(void) {
-    return true;
-}
-#else
 static bool hide_environment(void) {
     char *url = getenv("PAWL_URL");
-    if (!url || !*url || *url == '@') return true;
+    if (!url || !*url || *url == '@' || !system_shows_environment()) return true;
 
     char *redacted = url_redact(url);
     bool ok = redacted != NULL;
 
     if (ok && strcmp(redacted, url) != 0)
-        ok = setenv("PAWL_URL", redacted, 1) == 0 && save_and_overwrite(url, getenv("PAWL_URL"));
+        ok = system_set_variable("PAWL_URL", redacted) &&
+             save_and_overwrite(url, getenv("PAWL_URL"));
     free(redacted);
     return ok;
 }
@@ -57,10 +53,9 @@ void secrets_execvp(char **command) {
         *word = (char *)secrets_reveal(*word);
 
     const char *url = getenv("PAWL_URL");
-    if (url && setenv("PAWL_URL", secrets_reveal(url), 1) != 0) return;
+    if (url && !system_set_variable("PAWL_URL", secrets_reveal(url))) return;
     execvp(command[0], command);
 }
-#endif
 
 /* Returns the length of a leading "--option=", "-u" or "-nu". */
 static int option_length(const char *argument) {

@@ -28,6 +28,14 @@ void system_user_config_path(char ret[PATH_MAX]);
  * returns the exit code. */
 int system_check_private(FILE *file, const char *path);
 
+/* Returns whether tools such as ps show the memory that held the initial environment. */
+bool system_shows_environment(void);
+bool system_set_variable(const char *name, const char *value);
+
+/* Returns whether groups and modes control the access to files, as in POSIX. */
+bool system_has_file_modes(void);
+bool system_is_sticky(const char *directory);
+
 /* Returns whether other programs can hold a file: lock, which pawl then does not list. */
 bool system_has_flock(void);
 

@@ -67,6 +67,23 @@ int system_check_private(FILE *file, const char *path) {
     return 0;
 }
 
+bool system_shows_environment(void) {
+    return true;
+}
+
+bool system_set_variable(const char *name, const char *value) {
+    return setenv(name, value, 1) == 0;
+}
+
+bool system_has_file_modes(void) {
+    return true;
+}
+
+bool system_is_sticky(const char *directory) {
+    struct stat status;
+    return stat(directory, &status) == 0 && (status.st_mode & S_ISVTX);
+}
+
 bool system_has_flock(void) {
     return true;
 }

@@ -64,6 +64,23 @@ int system_check_private(FILE *file, const char *path) {
                      path);
 }
 
+bool system_shows_environment(void) {
+    return false;
+}
+
+bool system_set_variable(const char *name, const char *value) {
+    return _putenv_s(name, value) == 0;
+}
+
+bool system_has_file_modes(void) {
+    return false;
+}
+
+bool system_is_sticky(const char *directory) {
+    (void)directory;
+    return false;
+}
+
 bool system_has_flock(void) {
     return false;
 }

@@ -24,7 +24,7 @@ ADDED = [
     "src/os/portable/poller.c",
     "src/backends/file/windows/*.c",
     "src/api/loader_linked.c",
-    "cli/common/system_windows.c",
+    "cli/*/*_windows.c",
     "bindings/common/*.c",
 ]
 DEPENDENCIES = ["hiredis", "jansson*", "nghttp2", "openssl", "protobuf-c", "postgresql/*.h"]
