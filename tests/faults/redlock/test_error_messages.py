@@ -1,6 +1,7 @@
 """An error about a missing quorum names the failed instances and their reasons."""
 
 import re
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from faults.redis.common import fails
@@ -159,15 +160,21 @@ def test_all_operations_report_the_same_reasons(redlock):
 
     events = []
     lock = redlock.hold(redlock.client(ttl=10, observe=events.append))
-    connected, new = redlock.warm_up(redlock.client(ttl=10)), redlock.client(ttl=10)
+    calls = 2 * [(Client.inspect, "n"), (Client.inspect, None), (Client.tokens,), (Client.init,)]
+    clients = [redlock.client("instance-timeout=5000", ttl=10) for _ in calls]
+    for client in clients[:4]:  # The others are new.
+        redlock.warm_up(client)
     redlock.nodes[0].pause()
     redlock.flush(1)
 
-    for call in [Client.inspect, "n"], [Client.inspect, None], [Client.tokens], [Client.init]:
-        for client in connected, new:  # While the machine stalls, the healthy one times out too.
-            wait_until(
-                lambda: is_explained(error_of(call[0], client, *call[1:], wait=2, kind=Unreachable))
-            )
+    # Both limits outlast a stall. A new client needs two rounds, each of one instance-timeout.
+    with ThreadPoolExecutor(len(calls)) as pool:
+        errors = [
+            pool.submit(error_of, operation, client, *arguments, wait=15, kind=Unreachable)
+            for client, (operation, *arguments) in zip(clients, calls)
+        ]
+    for error in errors:
+        assert is_explained(error.result()), error.result()
 
     assert lock.lost_within(PATIENCE)
     assert any(event.type == DEGRADED and is_explained(event.message) for event in events)
