@@ -417,6 +417,7 @@ static void submit_for_lock(const char *operation, struct lock *lock, const char
     forget_grant(lock);
     if (option(options, "from")) {
         copy_word(option(options, "from"), label, sizeof label);
+        if (lock->request.reserves) require_grant("detach", find_lock(label));
         call->replaced = &find_lock(label)->grant;
     }
     (call->replaced ? ops->lock->transfer : ops->lock->acquire)(conn, call);
