@@ -1,5 +1,6 @@
 """What the contract does not cover of file: on Windows."""
 
+import contextlib
 import hashlib
 import os
 import struct
@@ -9,6 +10,7 @@ from pathlib import Path
 import pytest
 from harness.command import pawl
 from harness.libpawl import Busy, Denied, Invalid, Lost, Unsafe, Unsupported
+from harness.process import run
 from harness.timing import wait_until
 from windows.wine import Worker, pawl_exe, pawl_exe_json, windows_path
 
@@ -29,6 +31,16 @@ def write_counter(*fields):
     data = struct.pack("<16s3Q", *fields)
     with COUNTER.open("r+b") as file:
         file.write(data + hashlib.sha256(data).digest()[:8])
+
+
+@contextlib.contextmanager
+def cannot_create_files():
+    forbid, allow = ("chattr +i", "chattr -i") if os.geteuid() == 0 else ("chmod -w", "chmod +w")
+    run(*forbid.split(), ".")
+    try:
+        yield
+    finally:
+        run(*allow.split(), ".")
 
 
 def test_lock_and_record_end_with_their_process():
@@ -79,6 +91,15 @@ def test_record_that_a_power_failure_has_left_is_removed():
     record.write_bytes(content)
     assert entries() == ([], [])
     assert not record.exists()
+
+
+def test_holder_that_cannot_be_listed_gets_no_lock():
+    """Otherwise `pawl who` would call a held lock free."""
+    worker = Worker(URL)
+    worker.cycle()
+    with cannot_create_files(), pytest.raises(Denied, match="record the holder"):
+        worker("try", "n")
+    Worker(URL)("try", "n")
 
 
 def test_tokens_rise_after_a_power_failure():

@@ -395,6 +395,22 @@ static void test_one_off_names_do_not_fill_the_directory(void **state) {
     contender_close(&client);
 }
 
+/* Root could remove the file, and any user could then create one with its name. */
+static void test_file_of_another_user_stays_in_a_public_directory(void **state) {
+    (void)state;
+    skip_unless(geteuid() == 0, "needs root");
+    struct contender client;
+    contender_open(&client, dir, "x");
+    assert_int_equal(contender_acquire(&client, false), OP_OK);
+    contender_close(&client);
+
+    assert_int_equal(chmod(dir, 01777), 0);
+    assert_int_equal(chown(in_dir("x"), 65534, (gid_t)-1), 0);
+    assert_false(remove_if_unused("x"));
+    assert_int_equal(chown(in_dir("x"), 0, (gid_t)-1), 0);
+    assert_true(remove_if_unused("x"));
+}
+
 static void sweep_all_period_records(void) {
     struct file_directory *directory;
     assert_int_equal(directory_open(dir, false, &directory, NULL), PAWL_OK);
@@ -724,6 +740,7 @@ int main(void) {
         TEST(test_replaced_directory_is_reopened),
         TEST(test_removing_unused_files_preserves_mutual_exclusion),
         TEST(test_one_off_names_do_not_fill_the_directory),
+        TEST(test_file_of_another_user_stays_in_a_public_directory),
         TEST(test_sweep_removes_only_expired_period_records),
         TEST(test_removal_does_not_make_a_free_lock_busy),
         TEST(test_group_members_share_locks),
