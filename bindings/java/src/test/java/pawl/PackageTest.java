@@ -61,6 +61,7 @@ class PackageTest {
             List.of(
                 System.getProperty("java.home") + "/bin/java",
                 "-XX:TieredStopAtLevel=1",
+                "-Djava.io.tmpdir=" + System.getProperty("java.io.tmpdir"),
                 "-cp",
                 directory + File.pathSeparator + CLASS_PATH));
     command.addAll(List.of(arguments));
