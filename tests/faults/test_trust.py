@@ -24,7 +24,7 @@ from harness.impostors import (
     create_files,
     impostor_for,
 )
-from harness.libpawl import Client, Error, Unsupported
+from harness.libpawl import Client, Error, Unsafe, Unsupported
 from harness.process import BUILD, Child, defer, reserve_port, run, scope, temporary_directory
 from harness.timing import wait_until
 from harness.servers import Redis, Sentinel
@@ -246,6 +246,19 @@ def test_caller_does_not_choose_the_authority_after_the_program_has_made_its_ids
         assert bool(impostor.take_heard()) == (real_id == 0)
 
 
+# Guarantees: mysql-32
+@needs_root
+@pytest.mark.backends("mysql")
+@pytest.mark.parametrize("variable", ["MARIADB_PLUGIN_DIR", "LIBMYSQL_PLUGINS"])
+def test_caller_of_a_privileged_program_does_not_choose_a_plugin(backend, variable, monkeypatch):
+    monkeypatch.setenv(variable, "planted")
+    url = f"mysql://app@127.0.0.1:{reserve_port()}/app"
+    for real_id in 0, NOBODY:
+        prefix = "setpriv", f"--rgid={real_id}", "--keep-groups"
+        code = connect_in_new_program(BUILD / "src/libpawl.so", url, prefix=prefix)
+        assert (code == Unsafe.code) == (real_id == NOBODY)
+
+
 @same_files
 @needs_root
 @each_kind_of_id
@@ -269,6 +282,10 @@ def test_caller_of_a_privileged_program_does_not_choose_the_cluster(backend, set
             os.environ["KUBERNETES_SERVICE_HOST"] = "localhost"
             os.environ["KUBERNETES_SERVICE_PORT"] = str(impostor.ports[0])
             assert hears(impostor, Client("kubernetes:"))
+            for host in "self-signed", "other-authority", "wrong-name":
+                other = Impostor(host)
+                os.environ["KUBERNETES_SERVICE_PORT"] = str(other.ports[0])
+                assert not hears(other, Client("kubernetes:")) and other.was_contacted, host
 
             set_ids(0, NOBODY)
             with pytest.raises(Error, match="kubernetes.default.svc"):
@@ -302,6 +319,7 @@ def test_caller_of_a_privileged_program_does_not_choose_the_lock_directory(set_i
 # --- Code and settings that another user could plant ---
 
 
+# Guarantees: redis-31
 def test_modules_come_only_from_the_directory_of_the_library(monkeypatch):
     def install(source, *directories):
         for directory in directories:

@@ -50,6 +50,8 @@ OWN_TLS = [
     ("cacert=private.crt&server-name=other.test", {"wrong-name"}),
     ("cacert=private.crt&tls-verify-name=off", PRIVATE_ANY_NAME),
     ("tls-verify=off", ANY_WITH_TLS),
+    ("tls-verify=on", INVALID),
+    ("tls-verify-name=on", INVALID),
     ("tls-verify=off&cacert=private.crt", INVALID),
     ("cacert=private.crt&cacert=other.crt", INVALID),
     ("cacert=private.crt&c%61cert=other.crt", INVALID),
