@@ -236,6 +236,19 @@ def remaining(url, name):
 
 
 @on(*OWN_TTL)
+@pytest.mark.parametrize("modes", [(True, False), (False, True)])
+def test_reader_and_writer_are_renewed_in_one_call(url, name, backend, modes):
+    probe = Probe(url, backend=backend.partition("-")[0])
+    names = [f"{name}-{modes[0]}-{shared}" for shared in modes]
+    holders = [probe.attempt(each, shared=mode, ttl=PATIENCE) for each, mode in zip(names, modes)]
+    for holder in acquire(*holders):
+        holder.set_ttl(LONG_TTL)
+
+    probe.run("renew", holders)
+    assert all(remaining(url, each) > PATIENCE for each in names)
+
+
+@on(*OWN_TTL)
 def test_extending_a_fixed_lease_never_shortens_it(url, name, attempt):
     [reader] = acquire(attempt(fixed=True))
     reader.set_ttl(0.1)

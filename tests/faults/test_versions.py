@@ -16,7 +16,7 @@ import threading
 import pytest
 from harness.refusals import assert_keeps_failing
 from harness.command import make_certificate, pawl
-from harness.libpawl import Client, Invalid, Timeout, Unsupported
+from harness.libpawl import Client, Error, Invalid, Timeout, Unsupported
 from harness.process import defer
 from harness.proxy import Proxy
 from harness.servers import (
@@ -279,6 +279,14 @@ def test_kubernetes_version_is_checked_before_the_first_write(reply, status, tex
     assert text in pawl(*run_job(url), status=status)
     if status == REFUSED:
         assert_keeps_failing(Unsupported, re.escape(text), Client(url).acquire)
+
+
+def test_kubernetes_version_is_checked_after_a_failed_check():
+    no_lease, old = http(404, details={"kind": "leases"}), http(200, gitVersion="v1.24.17")
+    client = Client(serve_kubernetes(no_lease, http(401), *[no_lease, old] * 20))
+    with contextlib.suppress(Error):
+        client.acquire(wait=0)
+    assert_keeps_failing(Unsupported, "needs 1.25", client.acquire)
 
 
 def test_missing_namespace_of_kubernetes_is_reported_each_time():

@@ -24,6 +24,17 @@ def shim_variable(type, name):
     return type.in_dll(ctypes.CDLL(None), f"shim_{name}")
 
 
+@contextlib.contextmanager
+def slow_clock():
+    """Make pawl's clock run ten times slower, so that a short limit outlasts a stall."""
+    slow_from_ns = shim_variable(c_int64, "slow_from_ns")
+    slow_from_ns.value = time.clock_gettime_ns(time.CLOCK_BOOTTIME) + 20_000_000
+    try:
+        yield
+    finally:
+        slow_from_ns.value = 2**63 - 1
+
+
 GRANTED, FAILED, LOST, DEGRADED, RECOVERED, WAITING, WARNING = 1, 2, 3, 4, 5, 7, 10
 FOREVER = None
 
@@ -210,10 +221,8 @@ class Client:
         pawl_close waits only 400 ms for some replies, and a busy machine can take longer. Use this
         method if the test then asserts that the client has left nothing behind.
         """
-        slow_from_ns = shim_variable(c_int64, "slow_from_ns")
-        slow_from_ns.value = time.clock_gettime_ns(time.CLOCK_BOOTTIME) + 20_000_000
-        self.close()
-        slow_from_ns.value = 2**63 - 1
+        with slow_clock():
+            self.close()
 
     def connect(self, wait=PATIENCE):
         call("connect", self.handle, _ms(wait))

@@ -33,11 +33,16 @@ func testTies(t *testing.T, store pawl.Store) {
 		return <-inBackground(func() error { return copying(ctx, lock) })
 	})
 	other := storeFunc(func(context.Context, pawl.GrantSource) error { return nil })
+	overlapping := storeFunc(func(_ context.Context, lock pawl.GrantSource) error {
+		expect(t, open(t, "mem:").Do(ctx, "unrelated", doNothing, pawl.Seal(other)), nil)
+		return copying(ctx, lock)
+	})
 	forms := map[string][]pawl.Store{
 		"direct":       {store},
 		"copied":       {copying},
 		"renamed":      {renaming},
 		"deferred":     {deferring},
+		"overlapped":   {overlapping},
 		"second-store": {other, store},
 		"second-name":  {store},
 	}

@@ -21,6 +21,12 @@ const TIE_FORMS = {
   copied: (store) => ({ seal: (grant) => store.seal(copy(grant)) }),
   renamed: (store) => ({ seal: (grant) => store.seal(rename(grant)) }),
   deferred: (store) => ({ seal: (grant) => turn().then(() => store.seal(copy(grant))) }),
+  overlapped: (store, other) => ({
+    async seal(grant) {
+      await other.request('unrelated', { seal: { seal() {} } }, () => {});
+      await store.seal(copy(grant));
+    },
+  }),
   'second-store': (store) => [{ seal() {} }, store],
   'second-name': (store) => store,
 };
@@ -66,7 +72,7 @@ export async function testStore(t, store, write, count, { writesWithSets = true 
   await test('only the first of two grants with one token passes', 0, async (name) => {
     for (const [form, ...urls] of await listTies()) {
       const [first, second] = urls.map((url) => open(t, url));
-      const [seal, shared] = [TIE_FORMS[form](store), `${name}:${form}`];
+      const [seal, shared] = [TIE_FORMS[form](store, local), `${name}:${form}`];
       const names = (own) => (form === 'second-name' ? [`${own}:${name}`, shared] : shared);
       const token = (locks) => locks.request(shared, { ifAvailable: true }, (lock) => lock.token);
 

@@ -68,11 +68,17 @@ def in_form(form, store, is_async):
     async def in_task(lock):
         await asyncio.create_task(pawl.seal_async(store, copy(lock)))
 
+    def copy_after_another_seal(lock):
+        with pawl.Client("mem:") as locks:
+            locks.acquire("unrelated", seal=SimpleNamespace(seal=lambda lock: None)).release()
+        return copy(lock)
+
     return {
         "direct": store,
         "copied": passing_on(copy),
         "renamed": passing_on(rename),
         "deferred": SimpleNamespace(seal=in_task if is_async else in_thread),
+        "overlapped": passing_on(copy_after_another_seal),
         "second-store": [SimpleNamespace(seal=lambda lock: None), store],
         "second-name": store,
     }[form]
@@ -115,13 +121,29 @@ def test_only_the_first_of_two_grants_with_one_token_passes(
 
 
 @pytest.mark.posix("directory fences")
-def test_two_runs_of_one_program_cannot_both_seal_a_directory(ties, tmp_path):
+@pytest.mark.parametrize(
+    "acquire",
+    [
+        "pawl.Client(url).acquire('a', seal=directory)",
+        "pawl.Client(url).acquire('a', seal=types.SimpleNamespace(seal=pass_on_a_copy))",
+        "asyncio.run(acquire_async())",
+    ],
+)
+def test_two_runs_of_one_program_cannot_both_seal_a_directory(acquire, ties, tmp_path):
     """A directory accepts a token again from the same acquisition, so each needs its own ID."""
-    program = """
-        import random
+    program = f"""
+        import asyncio, random, types
         random.seed(42)
+
+        def pass_on_a_copy(lock):
+            pawl.seal(directory, pawl.Grant(lock.name, lock.token, lock.backend))
+
+        async def acquire_async():
+            async with pawl.AsyncClient(url) as locks:
+                await locks.acquire("a", seal=directory)
+
         try:
-            pawl.Client(url).acquire("a", seal=directory)
+            {acquire}
             print("passed")
         except pawl.StaleToken:
             print("refused")

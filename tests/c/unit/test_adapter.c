@@ -78,6 +78,7 @@ static enum op_result fake_renew_all(struct blocking_session *session, struct le
 static enum op_result fake_renew_readers(struct blocking_session *session,
                                          struct lease_record leases[], int n,
                                          struct deadline deadline, pawl_error *error) {
+    if (n > 2) leases[1].ttl_ms = 0; /* it has expired */
     return run("renew readers", leases->name, error);
 }
 
@@ -319,8 +320,10 @@ static void test_readers_of_one_name_wait_together(void **state) {
 
     /* A stalled machine delivers the first name's results before it waits for the second. */
     assert_non_null(strstr(operations, "renew 5 from z; renew readers z; "));
-    for (int i = 0; i < 5; i++)
-        assert_true(i == 1 || (renewals[i].result == OP_OK && !renewals[i].skipped));
+    for (int i = 0; i < 5; i++) {
+        enum op_result expected = i == 2 ? OP_REJECTED : OP_OK;
+        assert_true(i == 1 || (renewals[i].result == expected && !renewals[i].skipped));
+    }
 }
 
 static void test_failed_wait_skips_the_other_names(void **state) {

@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from faults.redis.common import fails
 from faults.redlock.common import Client, Instances
-from harness.libpawl import DEGRADED, Error, Unreachable, Unsafe
-from harness.timing import PATIENCE, wait_until
+from harness.libpawl import DEGRADED, Error, Unreachable, Unsafe, slow_clock
+from harness.timing import PATIENCE
 
 
 def error_of(operation, *arguments, kind=Error, **options):
@@ -136,16 +136,10 @@ def test_reasons_are_correct_after_a_recovery_by_another_client():
 
 def test_data_loss_is_not_reported_as_a_timeout(redlock):
     """The client first waits for a possible concurrent first start, for longer than this call."""
-
-    def is_reported():
-        with fails(Error) as error:
-            redlock.client(ttl=10).acquire(wait=0.5)
-        return "1 of 3 instances vote" in str(error.value) and error
-
     redlock.initialize()
     redlock.flush(0, 1)
-    error = wait_until(is_reported)  # A stalled machine causes a real timeout.
-    assert error.type is Unsafe and error.match("is empty and does not vote")
+    with slow_clock(), fails(Unsafe, "1 of 3 instances vote", "is empty and does not vote"):
+        redlock.client(ttl=10).acquire(wait=0.5)
 
 
 @pytest.mark.slow

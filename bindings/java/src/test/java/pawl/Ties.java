@@ -51,9 +51,20 @@ final class Ties {
       case "copied" -> sealing(copying);
       case "renamed" -> sealing(lock -> store.seal(grant("tenant:" + lock.name(), lock.token())));
       case "deferred" -> sealing(lock -> sealInThread(copying, lock));
+      case "overlapped" -> sealing(lock -> sealAfterAnotherLock(copying, lock));
       case "second-store" -> sealing(lock -> {}, store);
       default -> fail("unknown form " + form);
     };
+  }
+
+  private static void sealAfterAnotherLock(Store store, Grant lock) {
+    try (var other = new Client("mem:")) {
+      other.acquire("unrelated", sealing(unrelated -> {})).close();
+      store.seal(lock);
+    } catch (Exception error) {
+      Fences.throwIfRefused(error);
+      fail(error);
+    }
   }
 
   private static void sealInThread(Store store, Grant lock) {
