@@ -256,7 +256,8 @@ class Etcd(Deployment):
     size, ttl = 3, 5
 
     def start(self):
-        members = [servers.Etcd("--unsafe-no-fsync", start=False) for _ in range(self.size)]
+        os.environ["ETCD_UNSAFE_NO_FSYNC"] = "true"  # etcd refuses an option beside this variable.
+        members = [servers.Etcd(start=False) for _ in range(self.size)]
         servers.etcd_cluster(members)
         return members
 
