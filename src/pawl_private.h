@@ -32,6 +32,17 @@ int64_t pawl_assured_ms(const pawl_lock *lock);
  * only a lease holds the lock. Do not close the descriptors. Thread-safe. */
 int pawl_holding_fds(pawl_lock *lock, int *ret_fds, int max);
 
+/* Receives the `user` of a lock and its new deadline, in nanoseconds of the system layer's clock.
+ * INT64_MAX means no deadline, and INT64_MIN that the lock is no longer held. `reason` and `cause`
+ * describe the loss at that deadline. `cause` is valid during the call, and NULL after a release.
+ * Returning 0 refuses a renewal. The lock is then lost, and pawl releases it. */
+typedef int pawl_deadline_fn(void *user, int64_t deadline_ns, int reason, const char *cause);
+
+/* Lets a host check its locks without calling pawl. If the host has seen a deadline pass, it must
+ * refuse the next one, so that the loss is final. Set `mirror` before the client's first request.
+ * Any thread can then call it, with the client's mutex held, so it must not block or call pawl. */
+void pawl_mirror_deadlines(pawl_client *client, pawl_deadline_fn *mirror);
+
 /* --- URLs --- */
 
 /* Returns the backend of a URL or scheme, such as "redis" for rediss://HOST, or "" if it is

@@ -3,10 +3,11 @@
 A lock is never wrongly reported as held or lost, and every call respects its timeout.
 """
 
+import ctypes
 import time
 
 import pytest
-from harness.libpawl import WAITING, Client, Lost, Unreachable
+from harness.libpawl import WAITING, Client, Lost, Unreachable, library
 from harness.process import PAWL, background
 from harness.proxy import Proxy
 from harness.timing import PATIENCE, SLACK, TTL, Stopwatch, let_pass, takes, wait_until
@@ -182,3 +183,26 @@ def test_lock_and_waiters_survive_a_restart_with_data(service):
     assert not waiter.client.next_event()
     lock.release()
     assert waiter.await_grant(PATIENCE).token > lock.token
+
+
+@pytest.mark.slow
+@pytest.mark.backends("redis", "mysql", "etcd")
+@pytest.mark.parametrize("also", [[], ["other"]])
+def test_renewal_that_the_mirror_refuses_loses_and_releases_the_lock(service, also):
+    """Go refuses a renewal if it has already reported the expiry."""
+    deadlines = []
+
+    @ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_int64)
+    def mirror(user, deadline_ns):
+        deadlines.append(deadline_ns)
+        return deadline_ns <= deadlines[0]
+
+    client = Client(service.url, ttl=30)
+    library.pawl_mirror_deadlines(client.handle, mirror)
+    lock = client.acquire(also=also)
+    assert lock.lost_within(PATIENCE)
+
+    # The service has just renewed the lease, so an expiry would come too late.
+    Client(service.url).cycle(wait=20)
+    client.close()
+    assert deadlines[0] < deadlines[-2] and deadlines[-1] == -(2**63)
