@@ -5,8 +5,9 @@ needs_http2 = 'etcd' in backends or 'kubernetes' in backends
 pg_conninfo_sources = files('pg_conninfo.c')
 
 if needs_resp or needs_http2
-  openssl = dependency('openssl')
-  tls = static_library('tls', 'tls.c', dependencies: [base_dep, openssl], pic: true)
+  openssl = is_wasm ? [] : dependency('openssl')
+  tls = static_library('tls', is_wasm ? '../os/wasm/tls.c' : 'tls.c', 'tls_common.c',
+      'tls_connect.c', dependencies: [base_dep, openssl], pic: true)
   tls_dep = declare_dependency(link_with: tls, dependencies: openssl)
 endif
 

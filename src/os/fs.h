@@ -9,8 +9,11 @@
 /* Whether a lock name starts with "/", "./" or "../". */
 bool fs_is_path(const char *name);
 
-/* Whether a path starts like C:\ or C:/ on a system with drives. */
+/* Whether a path starts like C:\ or C:/. fs_has_drive is true only on a system with drives. */
+bool fs_starts_with_drive(const char *path);
 bool fs_has_drive(const char *path);
+
+#define FS_NEEDS_DRIVE "on Windows, an absolute path needs a drive, as in C:/dir"
 
 /* Returns PAWL_EINVALID for a path such as /etc/ssl on a system with drives. Any user can create it
  * there. Call this before another library reads the file. `path` may be NULL. */

@@ -6,7 +6,7 @@ mysql_module = shared_module(
   'doctor.c',
   'fence.c',
   'lease.c',
-  'library.c',
+  is_wasm ? '../../os/wasm/mariadb.c' : 'library.c',
   'module.c',
   'schema.c',
   'session.c',

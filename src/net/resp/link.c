@@ -19,7 +19,7 @@ struct resp_pending {
 };
 
 static void erase_handshake_copy(struct resp_link *link) {
-    if (link->handshake_copy) explicit_bzero(link->handshake_copy, link->handshake_end);
+    if (link->handshake_copy) explicit_bzero(link->handshake_copy, (size_t)link->handshake_end);
     free(link->handshake_copy);
     link->handshake_copy = NULL;
 }
@@ -172,9 +172,9 @@ static void continue_race(struct resp_link *link) {
     }
 
     if (link->handshake_end && tcp_race_has_more_addresses(link->race))
-        link->handshake_copy = malloc(link->handshake_end);
+        link->handshake_copy = malloc((size_t)link->handshake_end);
     if (link->handshake_copy)
-        memcpy(link->handshake_copy, link->resp.out, link->handshake_end);
+        memcpy(link->handshake_copy, link->resp.out, (size_t)link->handshake_end);
     else
         stop_race(link);
 

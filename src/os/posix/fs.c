@@ -14,15 +14,14 @@ enum { MAX_SYMLINKS = 40 };
 /* --- paths --- */
 
 bool fs_has_drive(const char *path) {
-    (void)path;
-    return false;
+    return fs_traits.has_drives && fs_starts_with_drive(path);
 }
 
 int fs_check_drive(const char *setting, const char *path, pawl_error *error) {
-    (void)setting;
-    (void)path;
-    (void)error;
-    return PAWL_OK;
+    bool is_rooted = path && (*path == '/' || *path == '\\') && path[1] != *path;
+    if (!fs_traits.has_drives || !is_rooted) return PAWL_OK;
+    return error_set(error, PAWL_EINVALID, NULL, "cannot use the path in %s: " FS_NEEDS_DRIVE,
+                     setting);
 }
 
 const char *fs_last_component(const char *path) {
@@ -33,7 +32,7 @@ const char *fs_last_component(const char *path) {
 /* Interprets `name` relative to `dir`. */
 static bool join(const char *dir, const char *name, char ret[PATH_MAX]) {
     int length;
-    if (name[0] == '/')
+    if (name[0] == '/' || fs_has_drive(name))
         length = snprintf(ret, PATH_MAX, "%s", name);
     else
         length = snprintf(ret, PATH_MAX, "%s/%s", strcmp(dir, "/") == 0 ? "" : dir, name);

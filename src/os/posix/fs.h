@@ -54,6 +54,8 @@ struct fs_traits {
     bool flock_covers_ranges;
     /* File systems usually treat names that differ only in case as one name. */
     bool may_ignore_case;
+    /* Paths start like C:/. Only the WebAssembly module runs this code on such a system. */
+    bool has_drives;
 };
 
 /* Tests change these values to imitate another system. */

@@ -29,14 +29,6 @@ static bool is_zone_rule(const char *zone) {
            strlen(name) >= 3;
 }
 
-/* For a value such as PST8PDT, glibc reads the file of that name. musl takes it for a rule without
- * dates, and applies summer time all year. Such a value is refused, because clients would disagree
- * about the period. */
-static bool lacks_summer_dates(const char *zone) {
-    char summer[2];
-    return sscanf(zone, "%*[A-Za-z]%*[-+0-9:]%1[A-Za-z]", summer) == 1 && !strchr(zone, ',');
-}
-
 /* tzset reports no errors. It uses UTC if it cannot load the zone, so this repeats its search. */
 int zone_check(pawl_error *error) {
     const char *zone = getenv("TZ");
@@ -50,11 +42,7 @@ int zone_check(pawl_error *error) {
         if (readlink("/etc/localtime", target, sizeof target - 1) < 0) return PAWL_OK;
         zone = "/etc/localtime";
     }
-    if (lacks_summer_dates(zone))
-        return error_set(error, PAWL_EINVALID, NULL,
-                         "C libraries disagree about the time zone '%.100s', so clients could use "
-                         "different periods; use a name such as America/New_York",
-                         zone);
+    if (zone_check_is_portable(zone, error)) return PAWL_EINVALID;
 
     if (*zone == ':') zone++;
     if (*zone == '/')

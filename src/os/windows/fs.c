@@ -6,8 +6,7 @@
 #define SHARE_ALL (FILE_SHARE_READ | FILE_SHARE_WRITE | FILE_SHARE_DELETE)
 
 bool fs_has_drive(const char *path) {
-    char letter = *path | 0x20;
-    return letter >= 'a' && letter <= 'z' && path[1] == ':' && (path[2] == '/' || path[2] == '\\');
+    return fs_starts_with_drive(path);
 }
 
 int fs_check_drive(const char *setting, const char *path, pawl_error *error) {

@@ -1,4 +1,5 @@
 #include "os/windows/libc.h"
+#include "os/fs.h"
 #include "os/windows/win32.h"
 #include <stdio.h>
 
@@ -76,7 +77,7 @@ int fnmatch(const char *pattern, const char *text, int flags) {
 }
 
 const char *compat_strerror(int errnum, char *buffer, size_t size) {
-    if (errnum == ENODRIVE) return "on Windows, an absolute path needs a drive, as in C:/dir";
+    if (errnum == ENODRIVE) return FS_NEEDS_DRIVE;
     if (errnum < WIN32_ERRNO_BASE)
         return strerror_s(buffer, size, errnum) == 0 ? buffer : "unknown error";
 

@@ -28,6 +28,12 @@ EXCEPTIONS = {
     ("headers_stand_alone", "src/backends/etcd/txn.h"): "includes a generated header",
     ("library_side_effects", "src/os/posix/process.c"): "implements process_getenv",
     ("library_side_effects", "src/os/posix/zone.c"): "reads the variables of tzset",
+    ("clocks", "src/os/wasm/clock.c"): "implements the clock functions",
+    ("layers", "src/os/wasm/mariadb.c"): "replaces libmariadb",
+    ("layers", "src/os/wasm/tls.c"): "replaces OpenSSL",
+    ("library_side_effects", "src/os/wasm/clock.c"): "implements nanosleep",
+    ("library_side_effects", "src/os/wasm/process.c"): "implements getenv",
+    ("library_side_effects", "src/os/wasm/zone.c"): "reads TZ",
     ("portable_code", "bindings/common/exit.c"): "needs at_quick_exit, and cannot call src/os",
     (
         "no_sleeps_in_tests",
@@ -81,7 +87,7 @@ COMMON_HEADERS = (
 # What those headers, or the ones of src/os, declare on only some systems.
 POSIX_SPECIFIC = (
     rf"#include <(?!{COMMON_HEADERS})\S+",
-    r'#include "os/(posix|linux|portable|windows)/',
+    r'#include "os/(posix|linux|portable|windows|wasm)/',
     r"\b(_WIN32|pollfd|POLL(IN|OUT|HUP|ERR)|MSG_[A-Z]+|SO_[A-Z]+|tm_gmtoff)\b",
     r"(?<![\w.>*])(send|recv|connect|[gs]etsockopt|getpeername|getsockname|shutdown|poll|close|open"
     r"|read|write|fcntl|fopen|open_memstream|getpid|gethostname|pthread_atfork|tzset|localtime_r)\(",
@@ -220,7 +226,7 @@ def headers_stand_alone(root):
     compilers = (("cc", "c", "-std=gnu11", ALL), ("g++", "c++", "-std=c++11", ("include",)))
     for compiler, language, standard, directories in compilers:
         for path in files(root, directories, (".h",)):
-            if ("headers_stand_alone", path) in EXCEPTIONS or "/windows/" in path:
+            if ("headers_stand_alone", path) in EXCEPTIONS or re.search("/(windows|wasm)/", path):
                 continue
             done = subprocess.run(
                 [
