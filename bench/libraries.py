@@ -35,10 +35,8 @@ LANGUAGES = {
     "node": Language(
         "npm install --silent --no-audit --no-fund", ["node", "--expose-gc", "worker.js"], 1
     ),
-    # Go does not relink an existing program when only a C library has changed.
     "go": Language(
-        "rm -f worker && PKG_CONFIG_PATH=$(../../bindings/build-libpawl)"
-        " go build -buildvcs=false -o worker .",
+        "../../setup go && go build -buildvcs=false -o worker .",
         ["./worker"],
         0.2,
     ),

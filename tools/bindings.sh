@@ -10,7 +10,7 @@
 #   PAWL_TEST_FULL               set by --full, which also tests the heavy frameworks
 #   PAWL_TEST_RUNTIME            bun, deno, or a version that is first in PATH; empty by default
 #                                latest selects the newest database libraries.
-#                                windows is set by tests/windows/run.
+#                                windows is set by tests/windows/run, and scale and targets by tests/go/run.
 #   PAWL_BIN, PAWL_WITH_SERVERS  the command, and tests/harness/with-servers
 #   PAWL_TIES                    bindings/common/ties
 #   PAWL_TEST_OUT                build-bindings/NAME, for build products and JUnit reports (*.xml)
@@ -52,7 +52,7 @@ check_binding() (
     [ "$language" != go ] || pkg-config --exists sqlite3 || need_packages libsqlite3-dev || exit
 
     script=./check
-    [ "$PAWL_TEST_RUNTIME" != windows ] || script=./check-windows
+    [ "$PAWL_TEST_RUNTIME" != windows ] || [ "$language" = go ] || script=./check-windows
     env -C "bindings/$language" timeout --foreground -k 60 "${CHECK_LIMIT:-3600}" \
         "$PWD/tests/harness/isolate" "${with_servers[@]}" sh -c "$initialize && $script" </dev/null
 )
@@ -63,7 +63,7 @@ trap 'rm -rf "$TMPDIR"' EXIT
 chmod 1777 "$TMPDIR"
 export TMPDIR MAVEN_OPTS="-Duser.home=$HOME ${MAVEN_OPTS:-}" # isolate changes the passwd entry
 
-[[ $1 == *-windows ]] || bindings/build-libpawl >/dev/null
+[[ $1 == *-windows || $* =~ ^go[^\ ]*$ ]] || bindings/build-libpawl >/dev/null
 summaries=()
 for name; do
     export PAWL_TEST_OUT=$PWD/build-bindings/$name

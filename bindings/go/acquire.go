@@ -1,27 +1,14 @@
-//go:build linux || darwin
-
 package pawl
-
-/*
-#include <pawl_binding.h>
-
-static int start_acquire(pawl_client *client, const char *name, pawl_acquire_options options,
-                         uintptr_t id, int64_t budget_ms, pawl_lock **lock, pawl_error *error) {
-    if (budget_ms > 0)
-        return pawl_acquire_begin(client, name, &options, (void *)id, budget_ms, lock, error);
-
-    int code = pawl_acquire_async(client, name, &options, (void *)id, lock, error);
-    return code == PAWL_OK ? PAWL_EPENDING : code;
-}
-*/
-import "C"
 
 import (
 	"context"
+	"math"
 	"time"
+
+	"example.com/pawl/internal/engine"
 )
 
-// A few callers block in C for a short time, and do their own I/O. Requests that the background
+// A few callers block in the engine for a short time, and do their own I/O. Requests that the background
 // thread sends together are also answered together, so each of them waits for the others.
 const (
 	maxInlineCallers = 16
@@ -32,9 +19,9 @@ const (
 // service failed. By itself, it would wait 5 s for a first reply.
 const deadlineGrace = 250 * time.Millisecond
 
-// beginOperation returns how long the caller may block in C. Further callers wait for events
-// instead, so that they need no threads.
-func (c *Client) beginOperation() (budgetMs C.int64_t) {
+// beginOperation returns how long the caller may block in the engine. Further callers wait for
+// events instead, so that they need no stacks.
+func (c *Client) beginOperation() (budgetMs int64) {
 	if c.operations.Add(1) <= maxInlineCallers {
 		return inlineBudgetMs
 	}
@@ -63,22 +50,8 @@ func (c *Client) acquire(ctx context.Context, name string, options lockOptions) 
 	budgetMs := c.beginOperation()
 	defer c.endOperation()
 
-	lock := &Lock{client: c, results: make(chan error, 1)}
-	err = c.use(func(client *C.pawl_client) error {
-		var args arguments
-		cName := args.string(name)
-		cOptions := options.native(ctx, &args)
-
-		c.register(lock)
-		id := C.uintptr_t(lock.id)
-		return args.call(func(e *C.pawl_error) C.int {
-			if budgetMs == 0 {
-				c.entry.Lock()
-				defer c.entry.Unlock()
-			}
-			return C.start_acquire(client, cName, cOptions, id, budgetMs, &lock.handle, e)
-		})
-	})
+	lock := &Lock{client: c, results: make(chan error, 1), deadline: new(engine.Deadline)}
+	err = lock.start(ctx, name, &options, budgetMs)
 	if err == errPending {
 		err = lock.awaitGrant(ctx)
 	}
@@ -87,7 +60,7 @@ func (c *Client) acquire(ctx context.Context, name string, options lockOptions) 
 		return nil, noteDeadline(ctx, err)
 	}
 
-	lock.readGrants(1+len(options.also), options.shared)
+	lock.readGrants(options.shared)
 	c.report(Event{Type: EventGranted, Name: lock.Name(), Token: lock.Token()})
 	lock.granted.Store(true)
 	lock.Err() // reports a loss whose event came too early
@@ -113,30 +86,28 @@ func distinct(first string, names []string) (result []string) {
 	return result
 }
 
-func (o lockOptions) native(ctx context.Context, args *arguments) C.pawl_acquire_options {
-	waitMs := timeLeft(ctx, C.PAWL_FOREVER)
+func (l *Lock) start(ctx context.Context, name string, o *lockOptions, budgetMs int64) error {
+	waitMs := timeLeft(ctx, noLimit)
 	if o.wait != forever {
 		waitMs = min(waitMs, milliseconds(o.wait))
 	}
-	var ticket *C.char
-	if o.ticket != nil {
-		ticket = args.string(*o.ticket)
-	}
 
-	return C.pawl_acquire_options{
-		size:        C.sizeof_pawl_acquire_options,
-		wait_ms:     waitMs,
-		ttl_ms:      milliseconds(o.ttl),
-		max_hold_ms: milliseconds(o.maxHold),
-		shared:      cBool(o.shared),
-		cancel_fd:   -1,
-		label:       args.optionalString(o.label),
-		slots:       C.int(max(-1, min(o.slots, C.INT32_MAX))),
-		also:        args.strings(o.also),
-		n_also:      C.size_t(len(o.also)),
-		fixed:       cBool(o.fixed),
-		ticket:      ticket,
-	}
+	_, err := l.client.call(func(t *engine.Thread, client int32) int32 {
+		var ticket int32
+		if o.ticket != nil {
+			ticket = t.Text(*o.ticket)
+		}
+		l.id = t.Register(l.deadline)
+		l.client.register(l)
+
+		code := t.Xgo_acquire(client, t.Text(name), t.OptionalText(o.label), ticket,
+			t.Texts(o.also), int32(len(o.also)), waitMs, milliseconds(o.ttl), milliseconds(o.maxHold),
+			int32(max(-1, min(o.slots, math.MaxInt32))), engine.Bool(o.shared), engine.Bool(o.fixed),
+			l.id, budgetMs, t.Error)
+		l.handle = int32(t.Take().Numbers[0])
+		return code
+	})
+	return err
 }
 
 func (l *Lock) awaitGrant(ctx context.Context) error {
@@ -160,15 +131,14 @@ func (l *Lock) awaitGrant(ctx context.Context) error {
 }
 
 // readGrants copies the values that remain available after Unlock.
-func (l *Lock) readGrants(count int, shared bool) {
-	l.slot = int(C.pawl_slot(l.handle))
-	l.grants = make([]Grant, count)
-	for i := range l.grants {
-		l.grants[i] = Grant{
-			Name:    C.GoString(C.pawl_name_at(l.handle, C.size_t(i))),
-			Token:   int64(C.pawl_token_at(l.handle, C.size_t(i))),
-			Backend: l.client.backend,
-			shared:  shared,
-		}
+func (l *Lock) readGrants(shared bool) {
+	result, _ := call(func(t *engine.Thread) int32 {
+		t.Xgo_grants(l.handle)
+		return 0
+	})
+
+	l.slot = int(result.Number())
+	for _, name := range result.Texts {
+		l.grants = append(l.grants, Grant{Name: name, Token: result.Number(), Backend: l.client.backend, shared: shared})
 	}
 }

@@ -1,26 +1,17 @@
-//go:build linux || darwin
-
 package pawl
-
-/*
-#include <pawl_binding.h>
-
-static pawl_options default_options(void) {
-    return (pawl_options)PAWL_OPTIONS_INIT;
-}
-*/
-import "C"
 
 import (
 	"context"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"example.com/pawl/internal/engine"
 	"example.com/pawl/internal/fault"
 )
 
-// maxRequestThreads applies to requests such as Verify. Lock and Unlock need no thread.
+// maxRequestThreads applies to requests such as Verify. Lock and Unlock need no thread of their own.
 const maxRequestThreads = 32
 
 // A Client owns the connections to one lock service. One client serves any number of locks.
@@ -33,16 +24,11 @@ type Client struct {
 	denied     chan struct{} // asks for a new password
 	closeOnce  sync.Once
 
-	// Short calls queue here. Each goroutine that waited for libpawl's mutex would need a thread.
-	entry sync.Mutex
+	handle int32 // 0 after Close; protected by the engine's turn
 
-	handleMutex sync.RWMutex
-	handle      *C.pawl_client // nil after Close
-
-	// Events carry the ID of a lock, because C must not keep Go pointers.
+	// Events carry the ID of a lock.
 	locksMutex sync.Mutex
-	locks      map[uintptr]*Lock
-	lastID     uintptr
+	locks      map[int32]*Lock
 }
 
 // Open creates a client for a URL such as "file:" or "redis://host" (see pawl-url(7)). The client
@@ -52,49 +38,40 @@ func (config Config) Open(url string) (*Client, error) {
 		return nil, err
 	}
 
-	var args arguments
-	password, err := readPassword(config.Password, &args)
+	if !engine.HasFiles && strings.HasPrefix(strings.ToLower(url), "file:") {
+		return nil, errNoFiles
+	}
+	password, err := readPassword(config.Password)
 	if err != nil {
 		return nil, err
 	}
 
-	options := C.default_options()
-	options.password = password
-	options.flags = C.PAWL_PROBLEM_EVENTS
-	options.margin_ms = milliseconds(config.Margin)
-	options.label = args.optionalString(config.Label)
-	options.for_correctness = cBool(config.ForCorrectness)
-	options.max_pending = C.int64_t(config.MaxPending)
-	if config.TTL != 0 {
-		options.ttl_ms = milliseconds(config.TTL)
-	}
-	if config.Fenced {
-		options.flags |= C.PAWL_FENCED
-	}
-
-	var handle *C.pawl_client
-	cURL := args.string(url)
-	err = args.call(func(e *C.pawl_error) C.int { return C.pawl_open(cURL, &options, &handle, e) })
+	var id int32
+	hasEvents := make(chan struct{}, 1)
+	result, err := call(func(t *engine.Thread) int32 {
+		cURL, cPassword, label := t.Text(url), password.copyTo(t), t.OptionalText(config.Label)
+		id = t.Register(hasEvents)
+		code := t.Xgo_open(cURL, cPassword, label, milliseconds(config.TTL), milliseconds(config.Margin),
+			int64(config.MaxPending), engine.Bool(config.ForCorrectness), engine.Bool(config.Fenced), id, t.Error)
+		if code != 0 {
+			t.Unregister(id)
+		}
+		return code
+	})
 	if err != nil {
 		return nil, err
 	}
-
-	info := C.pawl_backend_info{size: C.sizeof_pawl_backend_info}
-	C.pawl_guarantees(handle, &info)
 
 	client := &Client{
 		reporter: reporter{logger: config.Logger, onEvent: config.OnEvent},
 		denied:   make(chan struct{}, 1),
-		backend:  C.GoString(info.scheme),
+		backend:  result.Text(),
 		threads:  make(threadLimit, maxRequestThreads),
 		stopped:  make(chan struct{}),
-		handle:   handle,
-		locks:    map[uintptr]*Lock{},
+		handle:   int32(result.Number()),
+		locks:    map[int32]*Lock{},
 	}
-	if err := client.startDispatcher(handle); err != nil {
-		C.pawl_client_unref(handle)
-		return nil, newError(ErrInternal, "cannot watch the event descriptor: "+err.Error())
-	}
+	go client.dispatch(id, hasEvents)
 	if config.Password != nil {
 		go client.rotatePassword(config.Password)
 	}
@@ -108,9 +85,10 @@ func Open(url string) (*Client, error) { return Config{}.Open(url) }
 // demand. If ctx has no deadline, the timeout is 5 s, plus the time for a slow connection: the
 // URL's connect_timeout, or 20 s for the first one.
 func (c *Client) Connect(ctx context.Context) error {
-	return c.request(ctx, func(handle *C.pawl_client, waitMs C.int64_t) error {
-		return call(func(e *C.pawl_error) C.int { return C.pawl_connect(handle, waitMs, e) })
+	_, err := c.request(ctx, func(t *engine.Thread, handle int32, waitMs int64) int32 {
+		return t.Xpawl_connect(handle, waitMs, t.Error)
 	})
+	return err
 }
 
 // Break revokes the lock name from its holder, whichever process that is (see pawl-break(1)).
@@ -118,34 +96,26 @@ func (c *Client) Connect(ctx context.Context) error {
 // to stop, unless immediate is set. Files and Redlock fail with [ErrUnsupported], and so does a key
 // that another program has written on Redis or etcd.
 func (c *Client) Break(ctx context.Context, name string, immediate bool) (BreakResult, error) {
-	result := C.pawl_break_result{size: C.sizeof_pawl_break_result}
-	flags := C.uint(cBool(immediate) * C.PAWL_BREAK_IMMEDIATE)
-	err := c.request(ctx, func(handle *C.pawl_client, waitMs C.int64_t) error {
-		var args arguments
-		cName := args.string(name)
-		return args.call(func(e *C.pawl_error) C.int {
-			return C.pawl_break(handle, cName, flags, waitMs, &result, e)
-		})
+	result, err := c.request(ctx, func(t *engine.Thread, handle int32, waitMs int64) int32 {
+		return t.Xgo_break(handle, t.Text(name), engine.Bool(immediate), waitMs, t.Error)
 	})
 	if err != nil {
 		return BreakResult{}, named(name, err)
 	}
-
-	freeIn := time.Duration(result.free_in_ms) * time.Millisecond
-	return BreakResult{result.was_held != 0, C.GoString(&result.holder[0]), int64(result.token), freeIn}, nil
+	return BreakResult{
+		result.Number() != 0, result.Text(), result.Number(), time.Duration(result.Number()) * time.Millisecond,
+	}, nil
 }
 
 func init() {
 	fault.Simulate = func(client any, fault int, name string) error {
-		return client.(*Client).simulate(C.int(fault), name)
+		return client.(*Client).simulate(int32(fault), name)
 	}
 }
 
-func (c *Client) simulate(fault C.int, name string) error {
-	err := c.use(func(handle *C.pawl_client) error {
-		var args arguments
-		cName := args.optionalString(name)
-		return args.call(func(e *C.pawl_error) C.int { return C.pawl_simulate(handle, fault, cName, e) })
+func (c *Client) simulate(fault int32, name string) error {
+	_, err := c.call(func(t *engine.Thread, handle int32) int32 {
+		return t.Xpawl_simulate(handle, fault, t.OptionalText(name), t.Error)
 	})
 	for _, lock := range c.grantedLocks() {
 		lock.Err() // reports a loss before its event arrives
@@ -159,49 +129,49 @@ func (c *Client) simulate(fault C.int, name string) error {
 func (c *Client) Close() error {
 	defer c.flush()
 	c.closeOnce.Do(func() {
-		if c.handle == nil {
+		if c.stopped == nil {
 			return
 		}
-		C.pawl_shutdown(c.handle)
+		engine.Call(func(t *engine.Thread) { t.Xpawl_shutdown(c.handle) })
 		<-c.stopped
 
 		for _, lock := range c.grantedLocks() {
 			lock.Unlock()
 		}
 
-		c.handleMutex.Lock()
-		defer c.handleMutex.Unlock()
-		C.pawl_client_unref(c.handle)
-		c.handle = nil
+		engine.Call(func(t *engine.Thread) {
+			handle := c.handle
+			c.handle = 0
+			t.Xpawl_client_unref(handle)
+		})
 	})
 	return nil
 }
 
-// use keeps the handle alive while the function runs. Close does not wait for the function.
-func (c *Client) use(function func(*C.pawl_client) error) error {
-	handle := c.ref()
-	if handle == nil {
-		return errClientClosed
-	}
+// call keeps the handle alive while the function runs. Close does not wait for the function.
+func (c *Client) call(function func(t *engine.Thread, handle int32) int32) (engine.Result, error) {
+	isClosed := false
+	result, err := call(func(t *engine.Thread) int32 {
+		if isClosed = c.handle == 0; isClosed {
+			return 0
+		}
 
-	defer C.pawl_client_unref(handle)
-	return function(handle)
+		handle := t.Xpawl_client_ref(c.handle)
+		defer t.Xpawl_client_unref(handle)
+		return function(t, handle)
+	})
+	if isClosed {
+		err = errClientClosed
+	}
+	return result, err
 }
 
-// ref returns a new reference to the handle, or nil after Close.
-func (c *Client) ref() *C.pawl_client {
-	c.handleMutex.RLock()
-	defer c.handleMutex.RUnlock()
-
-	if c.handle == nil {
-		return nil
-	}
-	return C.pawl_client_ref(c.handle)
-}
-
-// request runs a function that blocks in C. See threadLimit.run.
-func (c *Client) request(ctx context.Context, send func(*C.pawl_client, C.int64_t) error) error {
-	return c.threads.run(ctx, func() error {
-		return c.use(func(handle *C.pawl_client) error { return send(handle, timeLeft(ctx, 0)) })
+// request runs a function that blocks. See threadLimit.run.
+func (c *Client) request(ctx context.Context, send request) (engine.Result, error) {
+	return c.threads.run(ctx, func() (engine.Result, error) {
+		return c.call(func(t *engine.Thread, handle int32) int32 { return send(t, handle, timeLeft(ctx, 0)) })
 	})
 }
+
+// A request calls libpawl with the handle of a client or a lock.
+type request func(t *engine.Thread, handle int32, waitMs int64) int32

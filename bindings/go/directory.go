@@ -1,9 +1,4 @@
-//go:build linux || darwin
-
 package pawl
-
-// #include <pawl_fence.h>
-import "C"
 
 import (
 	"bytes"
@@ -11,10 +6,24 @@ import (
 	"io"
 	"strings"
 	"sync/atomic"
-	"unsafe"
+
+	"example.com/pawl/internal/engine"
 )
 
 var directoryThreads = make(threadLimit, 16)
+
+// directoryWaitMs limits the wait for other writers, if the context has no deadline.
+const directoryWaitMs = 10000
+
+var errNoFiles = newError(ErrUnsupported, "file: and the fences of directories need Linux or macOS; "+
+	`use the URL of a server, or "mem:" within one process, and keep fenced data in a database`)
+
+func refuseDirectories() error {
+	if !engine.HasFiles {
+		return errNoFiles
+	}
+	return refuseBubble()
+}
 
 // Replace replaces the file at path with content, if the lock has sealed its directory and the token
 // is not stale. Readers and a crash see the old content or the new. An existing file keeps its mode
@@ -39,34 +48,38 @@ func (f Files) Replace(ctx context.Context, lock GrantSource, content io.Reader,
 }
 
 func (f Files) replace(ctx context.Context, grant Grant, content io.Reader, path string) error {
-	var args arguments
-	var draft *C.pawl_draft
-	cPath := args.string(path)
-	cGrant, options := f.native(ctx, grant, &args)
-	options.single_use = cBool(f.SingleUse)
-	err := args.call(func(e *C.pawl_error) C.int { return C.pawl_draft_open(cPath, cGrant, options, &draft, e) })
+	if err := refuseDirectories(); err != nil {
+		return err
+	}
+	result, err := call(func(t *engine.Thread) int32 {
+		return t.Xgo_open_draft(t.Text(path), t.Text(grant.Name), grant.Token, t.Text(grant.Backend),
+			engine.Bool(f.SingleUse), t.OptionalText(f.Writer), timeLeft(ctx, directoryWaitMs), t.Error)
+	})
 	if err != nil {
 		return err
 	}
+	draft := int32(result.Number())
+	closeDraft := func(t *engine.Thread) { t.Xpawl_draft_close(draft) }
 
 	// The publishing goroutine can outlive this call, or never start. Whichever takes the draft closes it.
 	var taken atomic.Bool
 	defer func() {
 		if !taken.Swap(true) {
-			C.pawl_draft_close(draft)
+			engine.Call(closeDraft)
 		}
 	}()
 	if err := fillDraft(ctx, draft, content); err != nil {
 		return err
 	}
 
-	return directoryThreads.run(ctx, func() error {
+	_, err = directoryThreads.run(ctx, func() (engine.Result, error) {
 		if taken.Swap(true) {
-			return contextError(ctx)
+			return engine.Result{}, contextError(ctx)
 		}
-		defer C.pawl_draft_close(draft)
-		return call(func(e *C.pawl_error) C.int { return C.pawl_draft_publish(draft, e) })
+		defer engine.Call(closeDraft)
+		return call(func(t *engine.Thread) int32 { return t.Xpawl_draft_publish(draft, t.Error) })
 	})
+	return err
 }
 
 // isExplicitlyEmpty tells empty bytes from bytes that have been read. Size ignores the position.
@@ -88,7 +101,7 @@ func discard(content io.Reader) {
 	io.Copy(io.Discard, content)
 }
 
-func fillDraft(ctx context.Context, draft *C.pawl_draft, content io.Reader) error {
+func fillDraft(ctx context.Context, draft int32, content io.Reader) error {
 	hasContent := isExplicitlyEmpty(content)
 	buffer := make([]byte, 64<<10)
 	isHalfRead := false
@@ -111,9 +124,8 @@ func fillDraft(ctx context.Context, draft *C.pawl_draft, content io.Reader) erro
 				"open it again or call Seek, and for an empty file, pass bytes.NewReader(nil)")
 		}
 
-		part := buffer[:size]
-		err := call(func(e *C.pawl_error) C.int {
-			return C.pawl_draft_write(draft, unsafe.Pointer(&buffer[0]), C.size_t(len(part)), e)
+		_, err := call(func(t *engine.Thread) int32 {
+			return t.Xpawl_draft_write(draft, t.Bytes(buffer[:size]), int32(size), t.Error)
 		})
 		if err != nil || readErr == io.EOF {
 			return err
@@ -123,36 +135,18 @@ func fillDraft(ctx context.Context, draft *C.pawl_draft, content io.Reader) erro
 }
 
 func (d directory) Seal(ctx context.Context, lock GrantSource) error {
-	return forEachGrant(lock, func(grant Grant) error {
-		var mode C.pawl_seal_mode = C.PAWL_SEAL_REPEATABLE
-		if grant.isStrict() {
-			mode = C.PAWL_SEAL_STRICT
-		}
+	if err := refuseDirectories(); err != nil {
+		return err
+	}
 
-		return directoryThreads.run(ctx, func() error {
-			var args arguments
-			path := args.string(d.path)
-			cGrant, options := d.files.native(ctx, grant, &args)
-			return args.call(func(e *C.pawl_error) C.int {
-				return C.pawl_seal_directory(path, cGrant, mode, options, e)
+	return forEachGrant(lock, func(grant Grant) error {
+		isStrict := engine.Bool(grant.isStrict())
+		_, err := directoryThreads.run(ctx, func() (engine.Result, error) {
+			return call(func(t *engine.Thread) int32 {
+				return t.Xgo_seal_directory(t.Text(d.path), t.Text(grant.Name), grant.Token, t.Text(grant.Backend),
+					isStrict, grant.sealID, t.OptionalText(d.files.Writer), timeLeft(ctx, directoryWaitMs), t.Error)
 			})
 		})
+		return err
 	})
-}
-
-func newSealID() int64 { return int64(C.pawl_new_seal_id()) }
-
-func (f Files) native(ctx context.Context, grant Grant, args *arguments) (*C.pawl_grant, *C.pawl_fence_options) {
-	cGrant := C.pawl_grant{
-		size:    C.sizeof_pawl_grant,
-		lock:    args.string(grant.Name),
-		token:   C.int64_t(grant.Token),
-		backend: args.string(grant.Backend),
-	}
-	return &cGrant, &C.pawl_fence_options{
-		size:    C.sizeof_pawl_fence_options,
-		wait_ms: timeLeft(ctx, 10000),
-		writer:  args.optionalString(f.Writer),
-		seal_id: C.int64_t(grant.sealID),
-	}
 }

@@ -10,8 +10,8 @@
 // store with the option [Seal], and read from it afterwards. Then fence each write, with [DB.Fence]
 // in a SQL database, [Redis.Eval] in Redis, or [Files.Replace] in a directory.
 //
-// Locks and the fences of files need cgo, on Linux or macOS. In any other build, [Open] is undefined,
-// and the fence of a database still works with a [Grant].
+// The package needs no cgo. Locks on MySQL need the package example.com/pawl/mysql. The URL file:
+// and the fences of directories need Linux or macOS.
 //
 // Test errors with [errors.Is] and the [Code] constants. Clients and locks are safe for
 // concurrent use. Durations are rounded up to milliseconds.

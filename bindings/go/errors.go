@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
-	"unicode"
-	"unicode/utf8"
 )
 
 // A Code classifies an error. Use it as the target of [errors.Is].
@@ -122,20 +120,6 @@ func redact(name string) string {
 		return "***"
 	}
 	return name
-}
-
-// printable overwrites each byte of the characters that could control a terminal, as libpawl does.
-func printable(text string) string {
-	result := []byte(text)
-	for i := 0; i < len(text); {
-		r, size := utf8.DecodeRuneInString(text[i:])
-		isInvalid := r == utf8.RuneError && size == 1
-		if isInvalid || unicode.In(r, unicode.Cc, unicode.Zl, unicode.Zp, unicode.Bidi_Control) {
-			copy(result[i:], strings.Repeat("?", size))
-		}
-		i += size
-	}
-	return string(result)
 }
 
 // Is reports whether target is the error's code, or [ErrBusy] after a timeout.

@@ -1,105 +1,72 @@
-//go:build linux || darwin
-
 package pawl
 
-/*
-#include <fcntl.h>
-#include <pawl.h>
-
-static int duplicate(int fd) {
-    return fcntl(fd, F_DUPFD_CLOEXEC, 0);
-}
-
-// Clears `user`, because Go does not allow an integer in a pointer field.
-static int next_event(pawl_client *client, pawl_event *event, uintptr_t *id) {
-    pawl_event next = PAWL_EVENT_INIT;
-    int found = pawl_next_event(client, &next);
-
-    *id = (uintptr_t)next.user;
-    next.user = NULL;
-    *event = next;
-    return found;
-}
-*/
-import "C"
-
 import (
-	"os"
 	"runtime"
-	"syscall"
+
+	"example.com/pawl/internal/engine"
 )
 
-// startDispatcher starts the goroutine that delivers events. It sleeps in Go's network poller.
-func (c *Client) startDispatcher(handle *C.pawl_client) error {
-	file, err := duplicate(C.pawl_event_fd(handle))
-	if err != nil {
-		return err
-	}
-	poller, err := file.SyscallConn()
-	if err != nil {
-		file.Close()
-		return err
-	}
+// The values of enum pawl_event_type.
+const (
+	eventGranted  = 1
+	eventFailed   = 2
+	eventLost     = 3
+	eventReleased = 6
+	eventClosed   = 13
+	eventDenied   = 14
+)
 
-	var event C.pawl_event
-	var id C.uintptr_t
-	drain := func(uintptr) (closed bool) {
-		for C.next_event(handle, &event, &id) != 0 {
-			if event._type == C.PAWL_EVENT_CLOSED {
-				return true
+var problemEvents = map[int32]EventType{4: EventDegraded, 5: EventRecovered, 9: EventRenewalLate, 10: EventWarning}
+
+// eventsPerTurn lets the other threads of the engine run during a burst of events.
+const eventsPerTurn = 256
+
+// dispatch delivers the client's events until it is closed.
+func (c *Client) dispatch(id int32, hasEvents <-chan struct{}) {
+	defer close(c.stopped)
+	defer engine.Call(func(t *engine.Thread) { t.Unregister(id) })
+
+	for kinds := make([]int32, 0, eventsPerTurn); ; {
+		if len(kinds) < eventsPerTurn {
+			<-hasEvents
+		}
+
+		kinds = kinds[:0]
+		details, _ := call(func(t *engine.Thread) int32 {
+			for len(kinds) < eventsPerTurn {
+				kind := t.Xgo_next_event(c.handle)
+				if kind == 0 {
+					break
+				}
+				kinds = append(kinds, kind)
 			}
-			c.deliver(uintptr(id), &event)
+			return 0
+		})
+
+		for _, kind := range kinds {
+			if kind == eventClosed {
+				return
+			}
+			c.deliver(kind, &details)
 		}
-		return false
 	}
-
-	go func() {
-		defer close(c.stopped)
-		defer file.Close()
-
-		// Without the poller, no holder would learn of a loss.
-		if poller.Read(drain) != nil {
-			C.pawl_shutdown(handle)
-			drain(0)
-		}
-	}()
-	return nil
 }
 
-func duplicate(original C.int) (*os.File, error) {
-	if original < 0 {
-		return nil, syscall.EMFILE
-	}
+// deliver takes the details of one event.
+func (c *Client) deliver(kind int32, details *engine.Result) {
+	id, token, name, code := int32(details.Number()), details.Number(), details.Text(), Code(details.Number())
+	message := details.Texts[0]
+	err := takeError(code, details)
 
-	fd, err := C.duplicate(original)
-	if fd < 0 {
-		return nil, err
-	}
-	if err := syscall.SetNonblock(int(fd), true); err != nil {
-		syscall.Close(int(fd))
-		return nil, err
-	}
-	return os.NewFile(uintptr(fd), "pawl events"), nil
-}
-
-var problemEvents = map[C.int]EventType{
-	C.PAWL_EVENT_DEGRADED:     EventDegraded,
-	C.PAWL_EVENT_RECOVERED:    EventRecovered,
-	C.PAWL_EVENT_RENEWAL_LATE: EventRenewalLate,
-	C.PAWL_EVENT_WARNING:      EventWarning,
-}
-
-func (c *Client) deliver(id uintptr, event *C.pawl_event) {
-	if event._type == C.PAWL_EVENT_DENIED {
+	if kind == eventDenied {
 		select {
 		case c.denied <- struct{}{}:
 		default:
 		}
 		return
 	}
-	if kind, found := problemEvents[event._type]; found {
-		name, message := C.GoString(C.pawl_name(event.lock)), C.GoString(&event.message[0])
-		problem := Event{Type: kind, Name: name, Token: int64(event.token), Message: message}
+	if problemType, found := problemEvents[kind]; found {
+		problem := Event{Type: problemType, Name: name, Token: token, Message: message}
 		c.notify(problem)
 		c.records.add(func() { c.logEvent(problem) })
 		return
@@ -112,10 +79,10 @@ func (c *Client) deliver(id uintptr, event *C.pawl_event) {
 		return
 	}
 
-	switch event._type {
-	case C.PAWL_EVENT_GRANTED, C.PAWL_EVENT_FAILED, C.PAWL_EVENT_RELEASED:
-		lock.results <- resultError(event.code, &event.message[0], &event.holder[0], event.reason)
-	case C.PAWL_EVENT_LOST:
+	switch kind {
+	case eventGranted, eventFailed, eventReleased:
+		lock.results <- err
+	case eventLost:
 		if lock.granted.Load() { // otherwise, acquire finds the loss
 			loss := lock.check()
 			c.records.add(func() { lock.notice(loss) })
@@ -126,9 +93,6 @@ func (c *Client) deliver(id uintptr, event *C.pawl_event) {
 func (c *Client) register(lock *Lock) {
 	c.locksMutex.Lock()
 	defer c.locksMutex.Unlock()
-
-	c.lastID++
-	lock.id = c.lastID
 	c.locks[lock.id] = lock
 }
 

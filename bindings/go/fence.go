@@ -37,7 +37,7 @@ type DB struct {
 // [ErrUnsafe] before [DB.Install] or if the table has another shape, and with [ErrDenied] if the
 // role may not use fences. Other errors are the library's.
 func (db DB) Fence(ctx context.Context, lock GrantSource) error {
-	err := fenceSQL.run(db.dialect, lock, func(statement string) error {
+	err := db.run(lock, Grant.fenceSQL, func(statement string) error {
 		if db.isTransaction && strings.HasSuffix(statement, probe) {
 			return nil
 		}
@@ -48,7 +48,11 @@ func (db DB) Fence(ctx context.Context, lock GrantSource) error {
 	}
 
 	// SQLite has no statement that fails only in autocommit mode, but a seal's probe does the opposite.
-	if err = db.exec(ctx, sqliteProbe); err == nil {
+	seal, err := grantsOf(lock)[0].sealSQL(SQLite)
+	if err != nil {
+		return err
+	}
+	if err = db.exec(ctx, seal[len(seal)-1]); err == nil {
 		return named(grantsOf(lock)[0].Name, newError(ErrInvalid, noTransaction))
 	} else if errors.Is(Classify(err), ErrInvalid) {
 		return nil
@@ -64,7 +68,7 @@ func (db DB) Seal(ctx context.Context, lock GrantSource) error {
 	}
 
 	// Only the failed statement is repeated, because a strict seal that has committed would refuse itself.
-	return sealSQL.run(db.dialect, lock, func(statement string) error {
+	return db.run(lock, Grant.sealSQL, func(statement string) error {
 		err := db.exec(ctx, statement)
 		for attempt := 1; attempt < maxSealAttempts && isSerializationFailure(err); attempt++ {
 			err = db.exec(ctx, statement)
@@ -122,9 +126,11 @@ func (r Redis) Eval(
 ) (any, error) {
 	keys, args = slices.Clone(keys), slices.Clone(args)
 	err := forEachGrant(lock, func(grant Grant) error {
-		script = withPrelude(script)
-		keys, args = append(keys, grant.fenceKey()), append(args, grant.fenceArgument())
-		return nil
+		parts, err := grant.fenceLua(script)
+		if err == nil {
+			script, keys, args = parts[0], append(keys, parts[1]), append(args, parts[2])
+		}
+		return err
 	})
 	if err != nil {
 		return nil, err
@@ -137,7 +143,12 @@ func (r Redis) Eval(
 // Seal implements [Store].
 func (r Redis) Seal(ctx context.Context, lock GrantSource) error {
 	return forEachGrant(lock, func(grant Grant) error {
-		reply, err := r(ctx, grant.sealScript(), []string{grant.fenceKey()}, grant.fenceArgument())
+		parts, err := grant.sealLua()
+		if err != nil {
+			return err
+		}
+
+		reply, err := r(ctx, parts[0], parts[1:2], parts[2])
 		if err == nil && fmt.Sprint(reply) != "1" {
 			return newError(ErrInvalid, "the seal has no reply; use a client instead of a pipeline")
 		}

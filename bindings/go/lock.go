@@ -1,9 +1,4 @@
-//go:build linux || darwin
-
 package pawl
-
-// #include <pawl_binding.h>
-import "C"
 
 import (
 	"context"
@@ -11,14 +6,18 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"example.com/pawl/internal/engine"
 )
 
 // A Lock is the result of [Client.Lock]. It is held until it is unlocked or lost. The garbage
 // collector frees it only after that.
 type Lock struct {
-	client  *Client
-	id      uintptr
-	results chan error // receives the result of the acquisition, and then that of the release
+	client   *Client
+	id       int32
+	handle   int32 // 0 after Unlock; protected by the engine's turn
+	deadline *engine.Deadline
+	results  chan error // receives the result of the acquisition, and then that of the release
 
 	releasing bool // protected by the client's locksMutex
 
@@ -32,10 +31,10 @@ type Lock struct {
 	unlockErr  error
 
 	mutex    sync.Mutex
-	handle   *C.pawl_lock                          // nil after Unlock
 	endErr   error                                 // nil while the lock is held
 	contexts map[context.Context]func(cause error) // cancels each result of Context
 	done     chan struct{}                         // created on demand
+	timer    *time.Timer                           // runs while done or contexts need it
 }
 
 var errUnlocked = newError(ErrReleased, "the lock has been released")
@@ -70,8 +69,26 @@ func (l *Lock) Done() <-chan struct{} {
 		if l.endErr != nil {
 			close(l.done)
 		}
+		l.startTimer()
 	}
 	return l.done
+}
+
+// startTimer makes the lock end at its deadline, even if the engine is too busy to send an event.
+// Go's timers stop during a suspend, so this one reads the clock at least once per second.
+func (l *Lock) startTimer() {
+	if l.timer != nil || l.endErr != nil {
+		return
+	}
+
+	l.timer = time.AfterFunc(min(l.Remaining(), time.Second), func() {
+		if l.Err() == nil {
+			l.mutex.Lock()
+			defer l.mutex.Unlock()
+			l.timer = nil
+			l.startTimer()
+		}
+	})
 }
 
 // Err returns nil while the lock is held, and then an error that matches [ErrLost] or
@@ -89,15 +106,20 @@ func (l *Lock) Err() error {
 func (l *Lock) check() error {
 	l.mutex.Lock()
 	err := l.endErr
-	if err == nil && l.handle == nil {
-		err = errUnlocked // a zero Lock
-	} else if err == nil && C.pawl_check(l.handle) != C.PAWL_OK {
-		err = call(func(e *C.pawl_error) C.int { return C.pawl_explain(l.handle, e) })
-	}
 	l.mutex.Unlock()
+	if err != nil {
+		return err
+	}
 
-	if err == nil {
-		return nil
+	err = errUnlocked
+	if l.deadline != nil {
+		remaining, loss := l.deadline.Remaining()
+		if remaining > 0 {
+			return nil
+		}
+		if loss.Cause != "" {
+			err = &Error{Code: ErrLost, Message: "the lock was lost: " + loss.Cause, Reason: reasons[loss.Reason]}
+		}
 	}
 	return l.end(named(l.Name(), err))
 }
@@ -134,6 +156,10 @@ func (l *Lock) end(cause error) error {
 			cancel(cause)
 		}
 		l.contexts = nil
+		if l.timer != nil {
+			l.timer.Stop()
+			l.timer = nil // It refers to the lock, and a cycle would prevent the finalizer.
+		}
 	}
 	return l.endErr
 }
@@ -164,46 +190,43 @@ func (l *Lock) Context(parent context.Context) context.Context {
 		stop()
 		cancel(cause)
 	}
+	l.startTimer()
 	return ctx
 }
 
 // Remaining returns the time until the lock expires unless it is renewed. The result is 0 if the
 // lock is not held, and the maximum duration if it has no deadline.
 func (l *Lock) Remaining() time.Duration {
-	l.mutex.Lock()
-	defer l.mutex.Unlock()
-	if l.handle == nil {
+	if l.deadline == nil {
 		return 0
 	}
-
-	remainingMs := C.pawl_remaining_ms(l.handle)
-	if remainingMs == C.PAWL_FOREVER {
-		return forever
-	}
-	return time.Duration(remainingMs) * time.Millisecond
+	remaining, _ := l.deadline.Remaining()
+	return remaining
 }
 
 // Verify checks with the service that the lock is still held, and fails with [ErrLost] if it is
 // not. It does not replace a fence, because the lock can be lost right after the reply.
 func (l *Lock) Verify(ctx context.Context) error {
-	return l.request(ctx, func(handle *C.pawl_lock, waitMs C.int64_t, e *C.pawl_error) C.int {
-		return C.pawl_verify(handle, waitMs, e)
+	_, err := l.request(ctx, func(t *engine.Thread, handle int32, waitMs int64) int32 {
+		return t.Xpawl_verify(handle, waitMs, t.Error)
 	})
+	return err
 }
 
 // Extend makes a [FixedLease] end after ttl, unless it already ends later. The token is unchanged.
 // It fails with [ErrLost] if the lease has expired.
 func (l *Lock) Extend(ctx context.Context, ttl time.Duration) error {
-	return l.request(ctx, func(handle *C.pawl_lock, waitMs C.int64_t, e *C.pawl_error) C.int {
-		return C.pawl_extend(handle, milliseconds(ttl), waitMs, e)
+	_, err := l.request(ctx, func(t *engine.Thread, handle int32, waitMs int64) int32 {
+		return t.Xpawl_extend(handle, milliseconds(ttl), waitMs, t.Error)
 	})
+	return err
 }
 
 // UnlockAfter is like [Lock.Unlock] for a [FixedLease], but keeps others from acquiring the lock for
 // delay. After [ErrInvalid], the lock has been released without a delay. That is also logged.
 func (l *Lock) UnlockAfter(delay time.Duration) error {
-	err := l.request(context.Background(), func(handle *C.pawl_lock, waitMs C.int64_t, e *C.pawl_error) C.int {
-		return C.pawl_release_after(handle, milliseconds(delay), waitMs, e)
+	_, err := l.request(context.Background(), func(t *engine.Thread, handle int32, waitMs int64) int32 {
+		return t.Xpawl_release_after(handle, milliseconds(delay), waitMs, t.Error)
 	})
 	if codeOf(err) != ErrInvalid || l.client == nil {
 		return l.Unlock()
@@ -221,14 +244,16 @@ func (l *Lock) UnlockAfter(delay time.Duration) error {
 // for a shared lock, a set or a
 // slot. The lock is then still held, as it is after [ErrInvalid]. After other errors it is released.
 func (l *Lock) Detach(ttl time.Duration) (string, error) {
-	var ticket [C.PAWL_TICKET_SIZE]C.char
-	err := l.request(context.Background(), func(handle *C.pawl_lock, waitMs C.int64_t, e *C.pawl_error) C.int {
-		return C.pawl_detach(handle, milliseconds(ttl), waitMs, &ticket[0], e)
+	result, err := l.request(context.Background(), func(t *engine.Thread, handle int32, _ int64) int32 {
+		return t.Xgo_detach(handle, milliseconds(ttl), t.Error)
 	})
 	if l.Err() != nil {
 		l.Unlock()
 	}
-	return C.GoString(&ticket[0]), err
+	if err != nil {
+		return "", err
+	}
+	return result.Text(), nil
 }
 
 // Unlock releases the lock and waits up to 5 s for confirmation. It takes no context, because a
@@ -267,69 +292,48 @@ func (l *Lock) release() error {
 	budgetMs := l.client.beginOperation()
 	defer l.client.endOperation()
 
-	err := call(func(e *C.pawl_error) C.int {
-		if budgetMs == 0 && l.startRelease() {
-			return C.PAWL_EPENDING
-		}
-		return C.pawl_release_begin(l.handle, budgetMs, e)
-	})
-
+	_, err := call(func(t *engine.Thread) int32 { return t.Xgo_release(l.handle, budgetMs, t.Error) })
 	for err == errPending {
 		select {
 		case err = <-l.results:
 		case <-l.client.stopped:
-			err = call(func(e *C.pawl_error) C.int { return C.pawl_wait(l.handle, C.PAWL_FOREVER, e) })
+			_, err = call(func(t *engine.Thread) int32 { return t.Xpawl_wait(l.handle, noLimit, t.Error) })
 		}
 	}
 	return err
 }
 
-// startRelease returns false if the client is closing.
-func (l *Lock) startRelease() bool {
-	l.client.entry.Lock()
-	defer l.client.entry.Unlock()
-	return C.pawl_release_async(l.handle, nil) == C.PAWL_OK
-}
-
 func (l *Lock) free() {
 	l.client.unregister(l)
-
-	l.mutex.Lock()
-	handle := l.handle
-	l.handle = nil
-	l.mutex.Unlock()
-
-	l.client.entry.Lock()
-	defer l.client.entry.Unlock()
-	C.pawl_lock_unref(handle)
+	engine.Call(func(t *engine.Thread) {
+		handle := l.handle
+		l.handle = 0
+		t.Xpawl_lock_unref(handle)
+		t.Unregister(l.id)
+	})
 }
 
-// ref returns a new reference to the handle, or nil after Unlock.
-func (l *Lock) ref() *C.pawl_lock {
-	l.mutex.Lock()
-	defer l.mutex.Unlock()
-
-	if l.handle == nil {
-		return nil
-	}
-	return C.pawl_lock_ref(l.handle)
-}
-
-// request runs a function that blocks in C. See threadLimit.run.
-func (l *Lock) request(
-	ctx context.Context, send func(*C.pawl_lock, C.int64_t, *C.pawl_error) C.int,
-) error {
+// request runs a function that blocks. See threadLimit.run.
+func (l *Lock) request(ctx context.Context, send request) (engine.Result, error) {
 	if l.client == nil {
-		return l.Err()
+		return engine.Result{}, l.Err()
 	}
 
-	return named(l.Name(), l.client.threads.run(ctx, func() error {
-		handle := l.ref()
-		if handle == nil {
-			return l.Err()
-		}
-		defer C.pawl_lock_unref(handle)
+	result, err := l.client.threads.run(ctx, func() (engine.Result, error) {
+		isFreed := false
+		result, err := call(func(t *engine.Thread) int32 {
+			if isFreed = l.handle == 0; isFreed {
+				return 0
+			}
 
-		return l.notice(call(func(e *C.pawl_error) C.int { return send(handle, timeLeft(ctx, 0), e) }))
-	}))
+			handle := t.Xpawl_lock_ref(l.handle)
+			defer t.Xpawl_lock_unref(handle)
+			return send(t, handle, timeLeft(ctx, 0))
+		})
+		if isFreed {
+			return result, l.Err()
+		}
+		return result, l.notice(err)
+	})
+	return result, named(l.Name(), err)
 }

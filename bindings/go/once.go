@@ -1,13 +1,10 @@
-//go:build linux || darwin
-
 package pawl
-
-// #include <pawl.h>
-import "C"
 
 import (
 	"context"
 	"time"
+
+	"example.com/pawl/internal/engine"
 )
 
 // Once acquires the lock name and calls job, unless a job has already succeeded in the current
@@ -35,12 +32,8 @@ func (c *Client) Once(
 		return false, named(name, collected.err)
 	}
 
-	period := C.pawl_period{size: C.sizeof_pawl_period}
-	err = c.use(func(handle *C.pawl_client) error {
-		return call(func(e *C.pawl_error) C.int {
-			offsetMs := C.int64_t(collected.periodOffset.Milliseconds())
-			return C.pawl_once_period(handle, milliseconds(length), offsetMs, &period, e)
-		})
+	period, err := c.call(func(t *engine.Thread, handle int32) int32 {
+		return t.Xgo_once_period(handle, milliseconds(length), collected.periodOffset.Milliseconds(), t.Error)
 	})
 
 	// A limited wait retries until it ends, which would hide a wrong URL for a whole period.
@@ -59,38 +52,34 @@ func (c *Client) Once(
 		return false, err
 	}
 	err = lock.run(ctx, func(ctx context.Context, lock *Lock) (err error) {
-		ran, err = lock.runOnce(ctx, &period, stores, job)
+		ran, err = lock.runOnce(ctx, period, stores, job)
 		return err
 	})
 	return ran, err
 }
 
-func (l *Lock) runOnce(ctx context.Context, period *C.pawl_period, stores []Store, job Job) (ran bool, err error) {
-	var done C.int
-	check := func(handle *C.pawl_lock, waitMs C.int64_t, e *C.pawl_error) C.int {
-		return C.pawl_once_check(handle, period, waitMs, &done, e)
+func (l *Lock) runOnce(ctx context.Context, period engine.Result, stores []Store, job Job) (ran bool, err error) {
+	id, nowMs, startMs, endMs, lengthMs := period.Text(), period.Number(), period.Number(), period.Number(), period.Number()
+	step := func(commits bool) request {
+		return func(t *engine.Thread, handle int32, waitMs int64) int32 {
+			return t.Xgo_once_step(
+				handle, engine.Bool(commits), t.Text(id), nowMs, startMs, endMs, lengthMs, waitMs, t.Error)
+		}
 	}
-	if err := l.request(ctx, check); err != nil || done != 0 {
+	if isDone, err := l.request(ctx, step(false)); err != nil || isDone.Number() != 0 {
 		return false, err
 	}
 	if err := l.seal(ctx, stores); err != nil {
 		return false, err
 	}
 
-	err = job(ctx, l, Period{
-		ID:    C.GoString(&period.id[0]),
-		Start: time.UnixMilli(int64(period.start_ms)),
-		End:   time.UnixMilli(int64(period.end_ms)),
-	})
+	err = job(ctx, l, Period{ID: id, Start: time.UnixMilli(startMs), End: time.UnixMilli(endMs)})
 	if err != nil {
 		return true, err
 	}
 
 	// The work is done, so record it even if the caller has cancelled.
-	commit := func(handle *C.pawl_lock, waitMs C.int64_t, e *C.pawl_error) C.int {
-		return C.pawl_once_commit(handle, period, waitMs, e)
-	}
-	if err = l.request(context.WithoutCancel(ctx), commit); err == nil || codeOf(err) == ErrLost {
+	if _, err = l.request(context.WithoutCancel(ctx), step(true)); err == nil || codeOf(err) == ErrLost {
 		return true, err
 	}
 

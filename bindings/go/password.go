@@ -1,21 +1,28 @@
-//go:build linux || darwin
-
 package pawl
-
-// #include <pawl_binding.h>
-import "C"
 
 import (
 	"errors"
 	"fmt"
 	"log/slog"
 	"time"
+
+	"example.com/pawl/internal/engine"
 )
 
 const passwordInterval = time.Minute
 
+// A nil *password stands for none.
+type password string
+
+func (p *password) copyTo(t *engine.Thread) int32 {
+	if p == nil {
+		return 0
+	}
+	return t.Text(string(*p))
+}
+
 // readPassword calls the application's function, which may be nil. The result then is nil too.
-func readPassword(read func() string, args *arguments) (_ *C.char, err error) {
+func readPassword(read func() string) (_ *password, err error) {
 	if read == nil {
 		return nil, nil
 	}
@@ -26,7 +33,8 @@ func readPassword(read func() string, args *arguments) (_ *C.char, err error) {
 			err = newError(ErrDenied, fmt.Sprint("the Password function failed: ", failure))
 		}
 	}()
-	return args.string(read()), nil
+	result := password(read())
+	return &result, nil
 }
 
 // rotatePassword runs apart from the dispatcher, because the function may be slow.
@@ -43,16 +51,13 @@ func (c *Client) rotatePassword(read func() string) {
 		}
 
 		// Without a result, the call keeps the last password, and ends the wait of denied requests.
-		var args arguments
-		password, readErr := readPassword(read, &args)
-		err := args.call(func(e *C.pawl_error) C.int {
-			handle := c.ref()
-			if handle == nil {
-				return C.PAWL_OK
-			}
-			defer C.pawl_client_unref(handle)
-			return C.pawl_set_password(handle, password, e)
+		password, readErr := readPassword(read)
+		_, err := c.call(func(t *engine.Thread, handle int32) int32 {
+			return t.Xpawl_set_password(handle, password.copyTo(t), t.Error)
 		})
+		if err == errClientClosed {
+			return
+		}
 		if err = errors.Join(readErr, err); err != nil {
 			c.log(slog.LevelWarn, "pawl: keeping the last password", "", "error", err)
 		}

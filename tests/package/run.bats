@@ -121,7 +121,7 @@ END
     printf '#!/bin/sh\necho go1.19.8\n' >"$BATS_TEST_TMPDIR/bin/go"
     chmod +x "$BATS_TEST_TMPDIR/bin/go"
     PATH=$BATS_TEST_TMPDIR/bin:$PATH run -125 "$SOURCE/setup" go
-    [[ $output == *"needs Go 1.21 or newer, but this is go1.19.8"*bookworm-backports* ]]
+    [[ $output == *"needs Go 1.24 or newer, but this is go1.19.8"*go.dev* ]]
 }
 
 @test "packages: a failed install is retried once after apt-get update" {

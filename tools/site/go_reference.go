@@ -26,11 +26,10 @@ func must[T any](value T, err error) T {
 }
 
 func load(directory string) *doc.Package {
-	build.Default.CgoEnabled = true
 	found := must(build.ImportDir(directory, 0))
 
 	var files []*ast.File
-	for _, names := range [][]string{found.GoFiles, found.CgoFiles, found.XTestGoFiles} {
+	for _, names := range [][]string{found.GoFiles, found.XTestGoFiles} {
 		for _, name := range names {
 			path := filepath.Join(directory, name)
 			files = append(files, must(parser.ParseFile(positions, path, nil, parser.ParseComments)))

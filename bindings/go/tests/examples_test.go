@@ -16,9 +16,8 @@ func readmeBlock(language string, index int) string {
 
 func TestReadmeWorksInAnEmptyProject(t *testing.T) {
 	install := readmeBlock("sh", 0)
-	program := strings.Replace(readmeBlock("go", 1), "file:", serviceURL(t, "file"), 1)
+	program := strings.Replace(readmeBlock("go", 0), "file:", serviceURL(t, "file"), 1)
 	t.Setenv("PAWL", must(filepath.Abs("../../..")))
-	t.Setenv("PKG_CONFIG_PATH", "")
 	t.Chdir(t.TempDir())
 
 	expect(t, os.WriteFile("main.go", []byte(program), 0o600), nil)
@@ -26,44 +25,12 @@ func TestReadmeWorksInAnEmptyProject(t *testing.T) {
 	equal(t, strings.Contains(output, "holding report with token"), true)
 }
 
-// This test sees only what is committed.
-func TestGoGetWorksFromGitWithAnInstalledLibrary(t *testing.T) {
-	if os.Getenv("PAWL_TEST_FULL") == "" {
-		t.Skip("needs ./check --full")
-	}
-	root := t.TempDir()
-	run(t, "meson", "install", "-C", os.Getenv("PAWL_BUILD"), "--no-rebuild", "--destdir", root)
-	libraries := filepath.Dir(run(t, "find", root, "-name", "libpawl.so"))
-	for name, value := range map[string]string{
-		"LD_LIBRARY_PATH":        libraries,
-		"PKG_CONFIG_PATH":        libraries + "/pkgconfig",
-		"PKG_CONFIG_SYSROOT_DIR": root,
-		"GOFLAGS":                os.Getenv("GOFLAGS") + " -modcacherw",
-		"GOMODCACHE":             t.TempDir(),
-		"GOPRIVATE":              "source.test",
-		"GOPROXY":                "off",
-		"GIT_CONFIG_COUNT":       "1",
-		"GIT_CONFIG_KEY_0":       "url." + must(filepath.Abs("../../..")) + ".insteadOf",
-		"GIT_CONFIG_VALUE_0":     "https://source.test/clone",
-	} {
-		t.Setenv(name, value)
-	}
-	install := strings.Replace(readmeBlock("sh", 1), "example.org/pawl-source/", "source.test/clone.git/", 1)
-	program := strings.Replace(readmeBlock("go", 1), "file:", serviceURL(t, "redis"), 1)
-	t.Chdir(t.TempDir())
-
-	expect(t, os.WriteFile("main.go", []byte(program), 0o600), nil)
-	run(t, "go", "mod", "init", "app")
-	run(t, "bash", "-ec", install)
-	equal(t, strings.Contains(run(t, "go", "run", "."), "holding report with token"), true)
-}
-
 func TestReadmeFencesAWrite(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "shop.db")
 	db := must(sql.Open("sqlite3", path))
 	defer db.Close()
 
-	program := strings.NewReplacer(`"file:"`, `"`+serviceURL(t, "file")+`"`, "shop.db", path).Replace(readmeBlock("go", 0))
+	program := strings.NewReplacer(`"file:"`, `"`+serviceURL(t, "file")+`"`, "shop.db", path).Replace(readmeBlock("go", 1))
 	source := filepath.Join(t.TempDir(), "main.go")
 	expect(t, os.WriteFile(source, []byte(program), 0o600), nil)
 	run(t, "go", "run", source)

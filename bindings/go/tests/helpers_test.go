@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"example.com/pawl"
+	_ "example.com/pawl/mysql"
 	"example.com/pawl/pawltest"
 )
 

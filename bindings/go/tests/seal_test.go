@@ -327,3 +327,9 @@ func TestSetSealsARepeatedNameOnce(t *testing.T) {
 	expect(t, open(t, "file:").Do(ctx, directory+"/a", doNothing, repeated, count), nil)
 	equal(t, seals, 1)
 }
+
+type execFunc func(statement string) error
+
+func (f execFunc) ExecContext(_ context.Context, statement string, _ ...any) (sql.Result, error) {
+	return nil, f(statement)
+}

@@ -14,5 +14,7 @@ func TestSynctestIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		expect(t, errorOf(pawl.Open("mem:")), pawl.ErrUnsupported)
 		expect(t, outside.Do(ctx, "a", doNothing), pawl.ErrUnsupported)
+		expect(t, pawl.Files{}.Directory(t.TempDir()).Seal(ctx, foreignGrant("a", 1)), pawl.ErrUnsupported)
+		expect(t, errorOf(pawl.InstallSQL(pawl.SQLite)), nil)
 	})
 }

@@ -140,7 +140,7 @@ def problems(archive):
         for name, code in files.items()
         if code.startswith((b"\x7fELF", b"\xcf\xfa\xed\xfe", b"MZ"))
     }
-    if binaries or any(name.endswith(".a") for name in files):
+    if binaries:
         for required in ("LICENSE", "VERSIONS.txt", "openssl.txt"):
             if not any(required in name for name in files):
                 yield f"{required} is missing"

@@ -56,8 +56,9 @@ PROJECTS = {
         "bindings/go/README.md",
         r"""
         cp "$PAWL/bindings/go/tests/smoke/main.go" .
-        printf 'module app\ngo 1.21\n' >go.mod
-        eval "$(sed -n '/^tar /,/^go mod /p' "$PAWL/bindings/go/README.md")" """,
+        printf 'module app\ngo 1.24\n' >go.mod
+        eval "$(sed -n '/^tar /,/^go mod /p' "$PAWL/bindings/go/README.md")"
+        go mod vendor  # A build step has no network.""",
     ),
 }
 
@@ -74,6 +75,12 @@ def shell(script, directory, **options):
 class Stage:
     def __init__(self, image, root, bases):
         self.root, self.directory, self.entry_point = root, Path("/"), []
+        root.mkdir()
+        if image == "scratch":
+            for mount_point in "proc", "dev", "tmp":
+                (root / mount_point).mkdir()
+            return
+
         packages, completion = IMAGES[image]
         base = bases / f"{packages}.tar"
         if not base.exists():
@@ -86,7 +93,6 @@ class Stage:
                 mv "$$.part" {base.name}""",
                 bases,
             )
-        root.mkdir()
         subprocess.run(
             ["tar", "-xf", base, "--no-same-owner", "--exclude=./dev/*"], cwd=root, check=True
         )

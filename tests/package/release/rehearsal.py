@@ -237,9 +237,9 @@ def go():
     upload(**redirect_to(project.path("/module.git")))
 
     project.run("go", "mod", "init", "app")
-    driver = "github.com/mattn/go-sqlite3@v1.14.32"
+    modules = "golang.org/x/sys/unix@v0.38.0 github.com/go-sql-driver/mysql@v1.9.3"
     shell(
-        f"GOMODCACHE='{project.root}/root/go/pkg/mod' go get -modcacherw {driver}",
+        f"GOMODCACHE='{project.root}/root/go/pkg/mod' go get -modcacherw {modules}",
         project.path("."),
     )
     host = serve(Host)
@@ -252,7 +252,7 @@ def go():
         HTTPS_PROXY=host,
         **redirect_to("/module.git"),
     )
-    project.expect("with token", "CGO_CFLAGS=-O0 go run .")  # optimizing SQLite takes minutes
+    project.expect("with token", "go run .")
 
 
 with process.scope():

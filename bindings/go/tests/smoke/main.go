@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"example.com/pawl"
+	_ "example.com/pawl/mysql"
 )
 
 func acquire(url string) error {

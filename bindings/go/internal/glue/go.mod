@@ -1,0 +1,11 @@
+// Pins the translator that bindings/go/generate runs. The published module omits this directory.
+module example.com/pawl/internal/glue
+
+go 1.26.0
+
+tool github.com/ncruces/wasm2go
+
+require (
+	github.com/ncruces/wasm2go v0.4.22 // indirect
+	golang.org/x/tools v0.52.0 // indirect
+)
