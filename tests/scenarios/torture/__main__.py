@@ -77,6 +77,11 @@ def parse_arguments(words=None):
         help="start with that build of pawl, upgrade under load, and then run both versions; "
         "the fence is on the service by default, if that can keep one",
     )
+    add(
+        "--go",
+        metavar="PROGRAM",
+        help="run four of the six clients in this build of bindings/go/tests/remote",
+    )
     add("--schedule", action="store_true", help="print the faults instead of running")
     add("--json", action="store_true", help="print the result as JSON")
 
@@ -102,7 +107,8 @@ def parse_arguments(words=None):
             is_bank and (given.callers or given.hold or given.schedule or given.fence == "service"),
             "--callers, --hold, --schedule and --fence service do not apply to the bank",
         ),
-        (is_bank and given.previous, "--previous does not apply to the bank"),
+        (is_bank and (given.previous or given.go), "--previous and --go do not apply to the bank"),
+        (given.previous and given.go, "--previous cannot be combined with --go"),
         (is_bank and not deployment.size, "the bank needs a network: a file lock cannot expire"),
         (is_bank and issubclass(deployment, Replicated), "the bank has no failovers"),
     ]:

@@ -19,15 +19,16 @@ import threading
 import time
 import traceback
 
-from harness import libpawl
+from harness import go, libpawl
 from harness.process import PR_SET_PDEATHSIG
-from harness.timing import let_pass, readable
+from harness.timing import let_pass
 from scenarios.history import Hold, Write
 
 from . import stores
 from .schedule import MIN_LOCKS
 
 SET_SIZE = 3
+GO = 0, 3, 4, 5  # With --go, these clients use Go. Network faults affect the last three.
 
 
 def lock_names(options):
@@ -64,8 +65,10 @@ def host(channel, recovery_file):
         if not (pid := os.fork()):
             try:
                 ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-                report("start", settings.index, name, os.getpid())
-                _run_client(name, settings, report, recovery)
+                run = (
+                    _run_go_client if settings.options.go and settings.index in GO else _run_client
+                )
+                run(name, settings, report, recovery)
             finally:
                 _crash()
         if os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) != -signal.SIGKILL:
@@ -77,7 +80,22 @@ def _crash():
     os._exit(1)
 
 
+def _run_go_client(name, settings, report, recovery):
+    """The faults hit the Go program, and this process shares its end."""
+
+    def end(status):
+        os.kill(os.getpid(), signal.SIGKILL if status == -signal.SIGKILL else signal.SIGABRT)
+
+    client = go.Client(settings.options.go, settings.url, settings.ttl, on_exit=end)
+    report("start", settings.index, name, client.pid)
+    for i in range(settings.options.callers):
+        worker = Worker(f"{name}/{i}", i, client, settings, report)
+        threading.Thread(target=worker.run, args=[recovery]).start()
+    threading.Event().wait()
+
+
 def _run_client(name, settings, report, recovery):
+    report("start", settings.index, name, os.getpid())
     client = libpawl.Client(settings.url, settings.ttl)
     workers = [
         (AsyncWorker if i % 2 else Worker)(f"{name}/{i}", i, client, settings, report)
@@ -248,12 +266,14 @@ class Watch:
         self.confirmed = self.deadline = holds[0].start
         self.lost = False
         report("count", "grants")
+        if isinstance(lock, go.Lock):
+            report("count", "go_grants")
 
     def wait_until(self, due):
         while self.observe() and (rest := due - time.monotonic()) > 0:
             if self.deadline > self.holds[0].end + 0.1:
                 self.publish(self.deadline)
-            readable([self.lock.lost_fd], min(rest, 0.05))
+            self.lock.lost_within(min(rest, 0.05))
         let_pass(due - time.monotonic())
 
     def suspend(self):

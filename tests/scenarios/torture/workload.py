@@ -42,6 +42,7 @@ class Options:
     fence: str = "local"
     isolation: str = "read-committed"
     previous: str = ""
+    go: str = ""
 
 
 class Journal:
@@ -288,6 +289,7 @@ def torture(options, faults=None, kind=Run):
     found = result.counts
     summary = {
         "grants": journal.counts["grants"],
+        **({"go_grants": journal.counts["go_grants"]} if options.go else {}),
         **{
             name: journal.counts[name] for name in ["lost", "busy", "unreachable", "invalid_ticket"]
         },
