@@ -395,3 +395,4 @@ async def test_tortoise_commits_after_a_loss_with_the_readmes_form(dialect, form
             await module["add_invoice"](grant("invoices", 1))
     finally:
         await tortoise.Tortoise.close_connections()
+        tortoise.backends.base.executor.EXECUTOR_CACHE.clear()  # It ignores the dialect.
