@@ -117,18 +117,18 @@ func TestClientsTakeTurnsWithRisingTokens(t *testing.T) {
 }
 
 func TestFilesAreRefusedWhereTheyDoNotWork(t *testing.T) {
-	var want error
-	if !engine.HasFiles {
-		want = pawl.ErrUnsupported
+	directory, want := "C:/data", error(pawl.ErrUnsupported)
+	if engine.HasFiles {
+		directory, want = t.TempDir(), nil
 	}
 
-	client, err := pawl.Open("file:" + t.TempDir())
+	client, err := pawl.Open("file:" + directory + "/locks")
 	expect(t, err, want)
 	if err == nil {
 		client.Close()
 	}
 
-	grant, directory := pawl.Grant{Name: "n", Token: 1, Backend: "mem"}, t.TempDir()
+	grant := pawl.Grant{Name: "n", Token: 1, Backend: "mem"}
 	expect(t, pawl.Files{}.Directory(directory).Seal(ctx, grant), want)
 	expect(t, pawl.Files{}.Replace(ctx, grant, strings.NewReader("x"), directory+"/data"), want)
 }
