@@ -50,6 +50,7 @@ check_binding() (
     # shellcheck disable=SC2046 # a list of names
     need_packages $(toolchain_packages "$language") || exit
     [ "$language" != go ] || pkg-config --exists sqlite3 || need_packages libsqlite3-dev || exit
+    [ "$language" != go ] || ./setup go || exit
 
     script=./check
     [ "$PAWL_TEST_RUNTIME" != windows ] || [ "$language" = go ] || script=./check-windows
